@@ -24,7 +24,7 @@ from nuntwist.base.service_links import is_service_link
 from nuntwist.errors import ConfigError
 from nuntwist.settings import SETTINGS, WELL_KNOWN, Setting, Settings
 
-__all__ = ["SETTINGS", "NodeConfig", "every_interface", "make_config"]
+__all__ = ["SETTINGS", "NodeConfig", "every_interface", "make_config", "unfollowed_variables"]
 
 MIN_SECRET = 16
 """The recommended minimum length of ``NUN_CLUSTER_SECRET``. A shorter secret causes a warning."""
@@ -158,6 +158,38 @@ def make_config(options: Mapping[str, str | None], environment: Mapping[str, str
         setting.field: (f"--{setting.option}", options.get(setting.option)) for setting in SETTINGS
     }
     return _read_config(given, environment)
+
+
+def unfollowed_variables(config: NodeConfig, environment: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning for each ``NUN_…`` variable that is set, and that a configuration does not
+    follow. No warning shows a value."""
+    settings = {setting.variable: setting for setting in SETTINGS}
+    for name, text in sorted(environment.items()):
+        setting = settings.get(name)
+        if setting is None:
+            try:
+                _check_names({name: text})
+            except ConfigError as error:
+                yield str(error)
+        elif _is_given(setting, text) and not _follows(config, setting, text):
+            yield (
+                f"{name} is set, but the .tac file does not follow it: use"
+                f" NodeConfig.from_environment without the keyword {setting.field}, or unset the"
+                " variable."
+            )
+    yield from (
+        warning for warning in _nundb_warnings(environment) if warning not in config.warnings
+    )
+
+
+def _follows(config: NodeConfig, setting: Setting, text: str) -> bool:
+    try:
+        wanted = setting.read(text)
+    except ValueError:
+        return False
+    if setting.field == "public_dir":
+        return os.path.normpath(str(wanted)) == os.path.normpath(config.public_dir)
+    return bool(wanted == getattr(config, setting.field))
 
 
 def _read_config(
@@ -366,6 +398,10 @@ def _warnings(
             " sides of a network partition may accept writes, and those of one side are lost when"
             " the partition ends."
         )
+    yield from _nundb_warnings(environment)
+
+
+def _nundb_warnings(environment: Mapping[str, str]) -> Iterator[str]:
     for name, instead in OF_NUNDB.items():
         if environment.get(name):
             yield f"{name} is a variable for NunDB and has no effect here: use {instead}."

@@ -16,6 +16,7 @@ from nuntwist.base.log_entry import LogEntry
 
 SHOWN: Final = 64
 """The maximum number of bytes of invalid input that an error message quotes."""
+ALREADY_LOGGED: Final = "logged"
 Details: TypeAlias = dict[str, str | int | None]
 
 
@@ -66,6 +67,8 @@ class Error(Struct, frozen=True, array_like=True, tag=True, omit_defaults=True):
     :ivar cause: details of a refusal that only the admin may see. They are never sent to the
         refused client.
     :ivar data: an application's own fields for the client, as the text of a JSON object; or empty.
+    :ivar limit: the setting of the limit that has refused the request, for the server log. It is
+        empty for a fixed limit, and ``ALREADY_LOGGED`` if the limit has a message of its own.
     """
 
     kind: ErrorKind
@@ -77,6 +80,7 @@ class Error(Struct, frozen=True, array_like=True, tag=True, omit_defaults=True):
     details: Details | None = None
     cause: bytes = b""
     data: str = ""
+    limit: str = ""
 
     @property
     def text(self) -> str:
@@ -163,11 +167,14 @@ class CommandError(NodeError):
 
     :param error: the error, or only its message in UTF-8.
     :param kind: the kind of the error, if ``error`` is only a message.
+    :param limit: see :class:`Error`; also only for a message.
     :ivar error: the error.
     """
 
-    def __init__(self, error: Error | bytes, kind: ErrorKind = ErrorKind.INVALID) -> None:
-        self.error = error if isinstance(error, Error) else Error(kind, error)
+    def __init__(
+        self, error: Error | bytes, kind: ErrorKind = ErrorKind.INVALID, *, limit: str = ""
+    ) -> None:
+        self.error = error if isinstance(error, Error) else Error(kind, error, limit=limit)
         self.message = self.error.message
         super().__init__(self.error.text)
 

@@ -438,6 +438,11 @@ class Settings:
         "Memory from which the limits for data, indexes and clients are derived. auto is the memory"
         " of the machine or container",
     )
+    reserve_memory_for: str = setting(
+        "NUN_RESERVE_MEMORY_FOR", one_of("nothing", "caddy", "caddy,accounts"), "nothing",
+        "Other programs that share that memory: `nothing`, `caddy`, or `caddy,accounts` for Caddy"
+        " and a separate accounts server",
+    )
     max_memory: int | None = setting(
         "NUN_MAX_MEMORY", or_auto(size(0, 1 << 50)), "auto",
         "Estimated memory of all data, beyond which writes that add data are refused; 0 for no"

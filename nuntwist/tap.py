@@ -27,19 +27,21 @@ import getopt
 import os
 import re
 import signal
+import stat
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, TextIO
 
-from twisted.application.service import IService, MultiService
+from twisted.application.service import IProcess, IService, MultiService
 from twisted.logger import ILogObserver, Logger, LogLevel
 from twisted.python import usage
 from twisted.python.components import Componentized
 from twisted.python.logfile import LogFile
+from twisted.python.util import uidFromString
 
 from nuntwist import __version__
-from nuntwist.config import SETTINGS, NodeConfig, every_interface, make_config
+from nuntwist.config import SETTINGS, NodeConfig, every_interface, make_config, unfollowed_variables
 from nuntwist.errors import StartError, require_unix
 from nuntwist.server.logger import LineWriter, make_observer, renderer, write_unbuffered
 from nuntwist.server.python_logging import capture_python_logging
@@ -156,20 +158,42 @@ def _is_readable(path: str) -> bool:
         return False
 
 
+def _give_file_to(path: str, uid: int) -> None:
+    """Make a user the owner of a file. That user may have put a link to any file of root in its
+    place, so links are left alone."""
+    with contextlib.suppress(OSError), contextlib.ExitStack() as cleanup:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        cleanup.callback(os.close, descriptor)
+        found = os.fstat(descriptor)
+        if stat.S_ISREG(found.st_mode) and found.st_nlink == 1:
+            os.fchown(descriptor, uid, -1)
+
+
 class TwistdNode(MultiService):
     """Wraps a node for twistd: sets up logging, and reports a failed start in one sentence.
 
     :param config: the node's configuration, which sets the log level and format.
     :param output: where the server log is written, from :func:`log_stream`. A file is rotated on
         SIGUSR1, as twistd does with its own.
+    :param uid: the user of twistd's ``--uid``, who must own that file to rotate it.
+    :param warnings: sentences to log at the start.
     :ivar observer: writes to ``output``, if there is one.
     """
 
     _logger = Logger()
     _is_open = False
 
-    def __init__(self, node: IService, config: NodeConfig, output: Any) -> None:
+    def __init__(
+        self,
+        node: IService,
+        config: NodeConfig,
+        output: Any,
+        uid: int | None = None,
+        warnings: Sequence[str] = (),
+    ) -> None:
         super().__init__()
+        self._uid = uid
+        self._warnings = warnings
         node.setServiceParent(self)
         self._node: Any = node
         self._program_files = list(filter(_is_readable, (sys.executable, re.__file__, __file__)))
@@ -196,6 +220,8 @@ class TwistdNode(MultiService):
             # Close the log writer only at exit, because lines are still logged after the reactor
             # has stopped, and when startup fails.
             atexit.register(self._writer.close)
+        if self._uid is None and (process := IProcess(parent, None)) is not None:
+            self._uid = process.uid
         super().setServiceParent(parent)
 
     def privilegedStartService(self) -> None:
@@ -204,6 +230,10 @@ class TwistdNode(MultiService):
         if self._writer is not None:
             self._writer.start()
             capture_python_logging(self.observer)
+        if self._file is not None and self._uid is not None:
+            _give_file_to(self._file.path, self._uid)
+        for warning in self._warnings:
+            self._logger.warn("{warning}", warning=warning, log_kind=warning)
         with self._failing_clearly():
             super().privilegedStartService()
 
@@ -216,6 +246,9 @@ class TwistdNode(MultiService):
             call = self._writer.call
             rotate = self._file.rotate
             signal.signal(signal.SIGUSR1, lambda *_: call(rotate))
+        elif not callable(signal.getsignal(signal.SIGUSR1)):
+            # There is no file to rotate, and the default action would end the node.
+            signal.signal(signal.SIGUSR1, lambda *_: None)
         with self._failing_clearly():
             self._check_process()
             super().startService()
@@ -233,10 +266,11 @@ class TwistdNode(MultiService):
             self._logger.warn(
                 "with --euid, functions and their subprocesses can regain root; use --uid alone"
             )
-        if self._file is not None and not os.access(self._file.path, os.W_OK):
+        file = self._file
+        if file and not (os.access(file.path, os.W_OK) and os.access(file.directory, os.W_OK)):
             self._logger.warn(
                 "{path} is not rotated until the node's user owns it and its directory",
-                path=self._file.path,
+                path=file.path,
             )
 
     @contextlib.contextmanager
@@ -288,8 +322,8 @@ def make_tac_service(
 ) -> TwistdNode:
     """Build the node of ``twistd nundb`` for a .tac file. A process can have only one such node.
 
-    :param config: the settings; by default they come from the environment. Older .tac files pass
-        ``arguments`` in this position.
+    :param config: the settings; by default they come from the environment. The node warns of each
+        ``NUN_…`` variable that they do not follow. Older .tac files pass ``arguments`` here.
     :param plugins: plugins and applications, in addition to those that the settings name.
     :param oplog_factory: as for :class:`nuntwist.NodeService`.
     :param arguments: the command line of twistd, without its name; by default that of the process.
@@ -300,14 +334,18 @@ def make_tac_service(
         arguments = config
         config = None
     if config is not None and not isinstance(config, NodeConfig):
-        raise TypeError("Call make_tac_service(NodeConfig(...), plugins=[...]).")
+        raise TypeError("Call make_tac_service(NodeConfig.from_environment(), plugins=[...]).")
     twistd = twistd_settings(sys.argv[1:] if arguments is None else arguments)
     return _make(config or {}, twistd, plugins=plugins, oplog_factory=oplog_factory)
 
 
 def _make(settings: _NodeSettings, twistd: TwistdSettings, **extensions: Any) -> TwistdNode:
     node, config = _make_program(settings, **extensions)
-    return TwistdNode(node, config, log_stream(twistd))
+    is_from_python = isinstance(settings, NodeConfig)
+    warnings = list(unfollowed_variables(config, os.environ)) if is_from_python else []
+    user = twistd.get("uid")
+    uid = None if user is None else uidFromString(user)
+    return TwistdNode(node, config, log_stream(twistd), uid, warnings)
 
 
 def _make_program(settings: _NodeSettings, **extensions: Any) -> tuple[IService, NodeConfig]:

@@ -13,7 +13,7 @@ TCP = ["127.0.0.1:3014", "127.0.0.1:3024", "127.0.0.1:3034"]
 
 application = Application("replica-set")
 for number, (http, tcp) in enumerate(zip(HTTP, TCP, strict=True), 1):
-    config = NodeConfig(
+    config = NodeConfig.from_environment(
         dbs_dir=f"dbs/node-{number}",
         http_endpoints=[http],
         tcp_endpoints=[tcp],

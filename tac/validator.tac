@@ -25,9 +25,8 @@ class Cards:
         write.replace({**write.new, "author": write.principal.name})
 
 
-config = NodeConfig(
-    dbs_dir="dbs",
-    durability="disk",
+# Keywords override the NUN_ variables, from which all other settings come.
+config = NodeConfig.from_environment(
     websocket_endpoints=["127.0.0.1:3012"],
     http_endpoints=["127.0.0.1:3013"],
     tcp_endpoints=["127.0.0.1:3014"],

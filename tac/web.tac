@@ -48,7 +48,9 @@ class Votes(Resource):
 
 
 application = Application("poll")
-config = NodeConfig(http_endpoints=["127.0.0.1:3013"], websocket_endpoints=(), tcp_endpoints=())
+config = NodeConfig.from_environment(
+    http_endpoints=["127.0.0.1:3013"], websocket_endpoints=(), tcp_endpoints=()
+)
 node = make_tac_service(config)
 node.setServiceParent(application)
 

@@ -22,7 +22,7 @@ from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.servers import DATABASE, PASSWORD, PATIENCE, USER, Node, ServerError
 from tests.support.inputs.attacks import Caller
 
-RULES = """auth.anonymous = "600/hour"
+RULES = """auth.anonymous = "2000/hour"
 
 [keys."stage/{id}"]
 list = "anyone"

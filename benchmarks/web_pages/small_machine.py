@@ -303,12 +303,16 @@ def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
 
         admin = connect(HONEST, user=USER, token=PASSWORD)
         admin.result("set", key="large", value="x" * 60_000)
+        first_flood: list[Caller] = []
         if floods_first:
             with attacks.reading([admin]):
                 borrowers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 8, EMPTY)
                 stack.enter_context(attacks.reading(borrowers))
-                _flood(connect, max(60, machine.mebibytes // 4))
+                first_flood = _flood(connect, max(60, machine.mebibytes // 4))
         idle = _fill(connect, admin, machine)
+        # The node may be full now, and would refuse the connections of the second flood.
+        for attacker in first_flood:
+            attacker.close()
         with attacks.reading(idle):
             watchers, _ = attacks.fill_memory(connect, machine.mebibytes * MIB // 16, EMPTY)
             with attacks.reading(watchers):
@@ -350,14 +354,17 @@ def _put_cards(admin: Caller, count: int) -> None:
         admin.result("transaction", operations=operations)
 
 
-def _flood(connect: attacks.Connect, count: int) -> None:
+def _flood(connect: attacks.Connect, count: int) -> list[Caller]:
     """Open connections that do not read their responses, and others with unfinished messages."""
     unread = attacks.encode("get", {"key": "large"}) * 200
     unfinished = attacks.encode("set", {"key": "visit", "value": "x" * 1_000_000})[:-1]
+    attackers = []
     for data in (unread, unfinished):
         for _ in range(count):
             # The node closes connections of the attacker at its limits.
             with contextlib.suppress(OSError):
                 attacker = connect(HOSTILE)
+                attackers.append(attacker)
                 attacker.socket.settimeout(FLOOD_SECONDS)
                 attacker.socket.sendall(data)
+    return attackers

@@ -86,7 +86,7 @@ export interface Schema {
     };
     history: {
       args: { room: string; page: { size: number; after?: string; until?: string | null } };
-      returns: { items: Array<{ key: string; text: string; at: number; edited: boolean; has_image: boolean }>; ids: Array<string>; end: string };
+      returns: { items: Array<{ key: string; text: string; at: number; edited: boolean; has_image: boolean }>; ids: Array<string>; end: string; scanned: number | null };
     };
   };
 }

@@ -26,16 +26,25 @@ $("#moderator button").onclick = () => {
 // Without a token, the node makes this browser an anonymous user.
 const db = connect({ database: "qa", token: storage.moderator });
 
-db.onstatus = (status) => {
-  $("[role=status]").textContent = {
+const PROBLEMS = {
+  busy: "The server is full at the moment. Trying again…",
+  rate_limited: "Too many visitors have come from your network. Trying again…",
+};
+const hasLink = Boolean(storage.moderator);
+
+function showStatus() {
+  const { status, problem } = db;
+  $("[role=status]").textContent = PROBLEMS[problem] ?? {
     online: "Vote for the questions that you want answered.",
     offline: "Offline: your changes are sent later.",
-    refused: storage.moderator
+    refused: hasLink
       ? "This link is wrong or has expired. Reload the page to go on as a guest."
       : "Make the database first, as examples/README.md says.",
   }[status] ?? "Connecting…";
   if (status === "refused") delete storage.moderator;
-};
+}
+db.onstatus = showStatus;
+db.onproblem = showStatus;
 
 let alertTimer;
 function report(error) {

@@ -6,6 +6,8 @@ Django is set up. The rate limits count by *mailbox*, all the e-mail addresses t
 person, and by *client*, an IPv4 address or an IPv6 /64 network.
 
 - ``config``     reads the environment; ``settings`` derives Django's settings from it
+- ``database``   migrates SQLite or PostgreSQL, and has the locks that work on both
+- ``postgresql`` connects to the schema that several servers share; ``transfer`` backs it up
 - ``urls``       the routes, with the few pages of django-allauth that are served
 - ``models``     the user ids that belong to accounts
 - ``guests``     the cookie with a guest's id, and its transfer to an account

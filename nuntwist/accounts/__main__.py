@@ -4,6 +4,7 @@ neither Twisted nor the command line."""
 from __future__ import annotations
 
 import os
+import signal
 import socket
 import sys
 import threading
@@ -29,6 +30,9 @@ def _report_ready() -> None:
 
 
 if __name__ == "__main__":
+    # A service manager may send the node's signals to all its processes.
+    for number in (signal.SIGHUP, signal.SIGUSR1):
+        signal.signal(number, signal.SIG_IGN)
     threading.Thread(target=_exit_with_node, daemon=True).start()
     try:
         serve(_report_ready, socket.socket(fileno=LISTENER))

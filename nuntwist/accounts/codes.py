@@ -16,14 +16,13 @@ from allauth.core import context as allauth_context
 from django.conf import settings
 from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
-from django.db import transaction
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import render
 from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.cache import never_cache
 
-from nuntwist.accounts import appearance, guards
+from nuntwist.accounts import appearance, database, guards
 from nuntwist.accounts.guests import new_id
 
 ADDRESS_KEY = "code_address"
@@ -74,7 +73,7 @@ class AddressForm(RequestLoginCodeForm):
         if not is_plain(email) and not known.filter(verified=True).exists():
             raise ValidationError("This address has unusual characters. Use another one.")
         guards.count_mail(allauth_context.request, email)
-        with transaction.atomic():
+        with database.write_transaction():
             if address := known.first():
                 # Postpone the deletion of an unconfirmed user, which is timed from ``date_joined``.
                 unconfirmed = User.objects.filter(pk=address.user_id, identity=None)
@@ -123,6 +122,7 @@ class AccountAdapter(DefaultAccountAdapter):
     def _send_code(self, template_prefix: str, email: str, context: dict[str, object]) -> None:
         name = appearance.current.values().get("name") or settings.CONFIG.host
         context = context | {"name": name, "origin": settings.CONFIG.origin}
+        database.release_connection()
         try:
             super().send_mail(template_prefix, email, context)
         except (OSError, ValueError) as error:

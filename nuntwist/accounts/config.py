@@ -6,6 +6,7 @@ This module does not import Django. docs/reference/accounts.md lists the variabl
 from __future__ import annotations
 
 import os
+import re
 import secrets
 import sys
 import tempfile
@@ -15,6 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
+from nuntwist.base.addresses import is_postgresql
 from nuntwist.base.service_links import is_service_link
 from nuntwist.errors import NodeError
 
@@ -23,6 +25,10 @@ MAX_QUEUED = 40
 """How many requests may queue for their turn at an external service, and how many for the hashing
 of a password. Each occupies a thread."""
 THREADS = WORKING_THREADS + 2 * MAX_QUEUED
+MALLOC_VARIABLES = {"GLIBC_TUNABLES": "glibc.malloc.arena_max=1:glibc.malloc.tcache_count=0"}
+"""Makes all threads share their freed memory. With glibc's arenas and per-thread caches, the server
+keeps up to 35 MiB more after a burst. glibc reads the variable only when a program starts."""
+SQLITE_FILE = "accounts.sqlite3"
 PENDING = "restored"
 """The folder in ``ACCOUNTS_DATA`` with restored accounts that ``nun-db serve`` must switch to."""
 LOOPBACK_NAMES = ("localhost", "127.0.0.1", "[::1]")
@@ -42,12 +48,28 @@ VARIABLES = (
     "ACCOUNTS_NODE",
     "ACCOUNTS_ORIGIN",
     "ACCOUNTS_PASSWORDS",
+    "ACCOUNTS_POSTGRES_URL",
     "ACCOUNTS_SENDER",
 )
 
 
 class AccountsStartError(NodeError):
     """The accounts server cannot start; the message is one sentence for the operator."""
+
+
+@dataclass(frozen=True)
+class PostgresLocation:
+    """Where accounts are in PostgreSQL.
+
+    :ivar variable: the setting that holds the URL, for messages.
+    """
+
+    url: str = field(repr=False)
+    schema: str
+    variable: str
+
+    def __str__(self) -> str:
+        return f"the schema {self.schema} in PostgreSQL"
 
 
 @dataclass(frozen=True)
@@ -58,7 +80,8 @@ class Config:
     host: str
     """The origin's host, with brackets if it is an IPv6 address."""
     address: str
-    data: Path
+    store: Path | PostgresLocation
+    """The directory with the SQLite file and the secret, or the place of both in PostgreSQL."""
     app: Path | None
     node_url: str
     database: str
@@ -99,7 +122,7 @@ def read(environ: Mapping[str, str]) -> Config:
         origin=origin,
         host=host,
         address=given.get("ACCOUNTS_ADDRESS", "127.0.0.1:3020"),
-        data=Path(_required(given, "ACCOUNTS_DATA", "the directory for the accounts")),
+        store=_store(given),
         app=Path(given["NUN_APP"]) if "NUN_APP" in given else None,
         node_url=node_url,
         database=given.get("ACCOUNTS_DATABASE") or given.get("NUN_APP_DB", "app"),
@@ -107,12 +130,56 @@ def read(environ: Mapping[str, str]) -> Config:
         mail=_mail(given),
         clients=_clients(given),
         github_url=given.get("ACCOUNTS_GITHUB_URL"),
-        guests_an_hour=_count(given, "ACCOUNTS_GUESTS_AN_HOUR", 600, least=0),
+        guests_an_hour=_count(given, "ACCOUNTS_GUESTS_AN_HOUR", 2000, least=0),
         # The minimum is 20, because the hourly limit for one client is a twentieth of this number,
         # and must not be 0.
         mails_a_day=_count(given, "ACCOUNTS_MAILS_A_DAY", 2000, least=20),
         passwords=_is_on(given, "ACCOUNTS_PASSWORDS"),
     )
+
+
+def postgres_location(environ: Mapping[str, str]) -> PostgresLocation | None:
+    """Return where an environment keeps its accounts in PostgreSQL; None if it does not.
+
+    :raises AccountsStartError: a variable is invalid.
+    """
+    variable = "ACCOUNTS_POSTGRES_URL"
+    if not environ.get(variable):
+        variable = "NUN_OPLOG"
+        if not is_postgresql(environ.get(variable, "")) or has_own_directory(environ):
+            return None
+    elif not is_postgresql(environ[variable]):
+        raise AccountsStartError(f"{variable} must be a URL such as postgresql://USER@HOST/NAME.")
+    set_name = environ.get("NUN_SET_NAME") or "nuntwist"
+    if not re.fullmatch(r"[a-z][a-z0-9_]{0,31}", set_name):
+        raise AccountsStartError(
+            "NUN_SET_NAME must be up to 32 lower-case letters, digits and _, a letter first."
+        )
+    return PostgresLocation(environ[variable], f"nuntwist_accounts_{set_name}", variable)
+
+
+def has_own_directory(environ: Mapping[str, str]) -> bool:
+    """Whether ``ACCOUNTS_DATA`` asks for SQLite. Older images set it to the default of
+    ``nun-db serve``, which asks for nothing unless accounts are there."""
+    directory = environ.get("ACCOUNTS_DATA")
+    if not directory:
+        return False
+    node_data = environ.get("NUN_DBS_DIR")
+    is_default = node_data and Path(directory).resolve() == Path(node_data, "accounts").resolve()
+    return not is_default or os.path.exists(Path(directory, SQLITE_FILE))
+
+
+def _store(given: Mapping[str, str]) -> Path | PostgresLocation:
+    location = postgres_location(given)
+    if location is None:
+        meaning = "the directory for the accounts, or ACCOUNTS_POSTGRES_URL"
+        return Path(_required(given, "ACCOUNTS_DATA", meaning))
+    if has_own_directory(given):
+        raise AccountsStartError(
+            "ACCOUNTS_DATA and ACCOUNTS_POSTGRES_URL are both set: unset the one that you do not"
+            " mean. To move accounts, use nun-db accounts backup and restore."
+        )
+    return location
 
 
 def open_data(directory: Path) -> str:

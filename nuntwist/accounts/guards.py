@@ -2,6 +2,9 @@
 
 Each client's limits are far below the limits for a mailbox and for all e-mail, so one client cannot
 lock out other users. In development, the limits per client and per mailbox are off.
+
+A refusal is logged with the setting of its limit. The server log never advises blocking a client,
+because this server cannot tell an attacker from a crowd or from a proxy.
 """
 
 from __future__ import annotations
@@ -10,7 +13,8 @@ import hashlib
 import json
 import logging
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import wraps
 from typing import NoReturn
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
@@ -19,13 +23,21 @@ from allauth.core.exceptions import ImmediateHttpResponse
 from django.conf import settings
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, JsonResponse
 from django.shortcuts import render
+from django.utils.deprecation import MiddlewareMixin
 
-from nuntwist.accounts import limits
+from nuntwist.accounts import database, limits
 from nuntwist.accounts.config import MAX_QUEUED, THREADS, WORKING_THREADS
 from nuntwist.accounts.guests import View
-from nuntwist.accounts.limits import DAY, HOUR, RateLimit, Slots
+from nuntwist.accounts.limits import DAY, HOUR, RateLimit, SlotQueue, Slots
 
 MAX_PARAMETER_BYTES = 2000
+MIN_TOKENS_A_MINUTE = 3000
+"""Enough for a hall of 1,400 guests at one IP address who all open a page and then reload it."""
+HOUSEHOLD_PREFIX = 56
+"""The IPv6 network that a household usually gets. It must not use up the mail of the whole site."""
+CUSTOMER_PREFIX = 48
+"""The largest IPv6 network that one customer gets. Strangers can share one too, so it counts as a
+client only in the limits for a single e-mail address."""
 JSON_PATHS = ("/accounts/token", "/accounts/delete")
 _logger = logging.getLogger(__name__)
 _mails_a_day = settings.CONFIG.mails_a_day
@@ -34,7 +46,7 @@ ALL_MAIL = RateLimit(
     {DAY: _mails_a_day},
     refusal="This site has sent too many codes today.",
     advice="The daily limit of mails is reached, so nobody gets a code. Raise"
-    " ACCOUNTS_MAILS_A_DAY, or block the clients that abuse the form in the proxy.",
+    " ACCOUNTS_MAILS_A_DAY.",
 )
 MAIL_OF_CLIENT = RateLimit(
     {HOUR: _mails_a_day // 20, DAY: _mails_a_day // 5},
@@ -45,37 +57,35 @@ MAIL_OF_CLIENT = RateLimit(
 MAIL_TO_MAILBOX = RateLimit(
     {HOUR: 20, DAY: 40},
     refusal="Too many codes were sent to this address.",
-    advice="Several clients have asked for too many codes for one mailbox. If this repeats, block"
-    " them in the proxy.",
+    advice="Several clients have asked for too many codes for one mailbox. This limit is fixed.",
 )
 MAIL_OF_CLIENT_TO_MAILBOX = RateLimit(
     {HOUR: 5, DAY: 10},
     refusal="You have asked for too many codes for this address. Look in your spam folder.",
-    advice="A client has asked for too many codes for one mailbox. If many clients do, check that"
-    " the mail arrives.",
+    advice="A client has asked for too many codes for one mailbox. This limit is fixed. If many"
+    " clients reach it, check that the mail arrives.",
 )
 PASSWORD_FORMS = RateLimit(
     {HOUR: 600},
     refusal="Too many passwords have come from your network. You can still sign in with a code.",
-    advice="A client has sent too many passwords. If this repeats, block it in the proxy.",
+    advice="A client has sent too many passwords. This limit is fixed.",
 )
 _TOO_MANY_GUESSES = "Too many wrong passwords were entered. You can still sign in with a code."
 GUESSES_OF_CLIENT = RateLimit(
     {HOUR: 100, DAY: 400},
     refusal=_TOO_MANY_GUESSES,
-    advice="A client has sent too many wrong passwords. If this repeats, block it in the proxy.",
+    advice="A client has sent too many wrong passwords. This limit is fixed.",
 )
-GUESSES_AT_MAILBOX = RateLimit(
+GUESSES_AT_ACCOUNT = RateLimit(
     {HOUR: 40, DAY: 100},
     refusal=_TOO_MANY_GUESSES,
-    advice="Several clients have sent too many wrong passwords for one mailbox. If this repeats,"
-    " block them in the proxy.",
+    advice="Several clients have sent too many wrong passwords for one account. This limit is"
+    " fixed.",
 )
-GUESSES_OF_CLIENT_AT_MAILBOX = RateLimit(
+GUESSES_OF_CLIENT_AT_ACCOUNT = RateLimit(
     {HOUR: 10, DAY: 25},
     refusal=_TOO_MANY_GUESSES,
-    advice="A client has sent too many wrong passwords for one mailbox. If this repeats, block it"
-    " in the proxy.",
+    advice="A client has sent too many wrong passwords for one account. This limit is fixed.",
 )
 GUESTS = RateLimit(
     {HOUR: settings.CONFIG.guests_an_hour},
@@ -86,22 +96,28 @@ GUESTS = RateLimit(
 PROVIDER_SIGN_INS = RateLimit(
     {HOUR: 300},
     refusal="Too many sign-ins have come from your network. You can still sign in with a code.",
-    advice="A client has begun too many sign-ins with a provider. If this repeats, block it in the"
-    " proxy.",
+    advice="A client has begun too many sign-ins with a provider. This limit is fixed.",
 )
 DELETIONS = RateLimit(
     {HOUR: 30},
     refusal="Too many accounts were deleted from your network.",
-    advice="A client has deleted too many users. If this repeats, block it in the proxy.",
+    advice="A client has deleted too many users. This limit is fixed.",
 )
-REQUESTS = RateLimit(
+FORM_REQUESTS = RateLimit(
     {20: 600},
     refusal="Too many requests have come from your network. Try again in a few seconds.",
-    advice="A client sends too many requests. If this repeats, block it in the firewall.",
+    advice="A client sends too many requests for forms. This limit is fixed.",
+)
+# Guests who have arrived in the same minute also renew their tokens in the same minute.
+_tokens_a_minute = max(MIN_TOKENS_A_MINUTE, settings.CONFIG.guests_an_hour)
+TOKEN_REQUESTS = RateLimit(
+    {60: _tokens_a_minute},
+    refusal="Too many requests have come from your network. Try again in a minute.",
+    advice="A client has asked for too many tokens in a minute. If many people share its address,"
+    f" raise ACCOUNTS_GUESTS_AN_HOUR above {_tokens_a_minute}.",
 )
 
-# One client, which may be a whole class, cannot fill the queue.
-QUEUE = Slots(for_each=MAX_QUEUED * 4 // 5, total=MAX_QUEUED)
+QUEUE = SlotQueue(MAX_QUEUED)
 # Requests that wait for one external service may occupy at most a quarter of the working threads.
 # With three services and the thread for passwords, seven always remain for token requests.
 WAITING = {
@@ -109,17 +125,24 @@ WAITING = {
     for service in ("the mail server", "the provider", "the node")
 }
 # Passwords have their own queue, so that a flood of guesses takes no places from codes.
-PASSWORD_QUEUE = Slots(for_each=MAX_QUEUED * 4 // 5, total=MAX_QUEUED)
+PASSWORD_QUEUE = SlotQueue(MAX_QUEUED)
 # Passwords are hashed one at a time, so that they never take more than one core.
 WAITING["the hashing of passwords"] = Slots(for_each=1, total=1, queue=PASSWORD_QUEUE)
 _sessions_in_use = Slots(for_each=1, total=THREADS)
 
 
-def refusal(request: HttpRequest, reason: str, status: int) -> HttpResponse:
-    """Return an error response: JSON for a request from a script, and otherwise an HTML page."""
+def refusal(
+    request: HttpRequest, reason: str, status: int, is_outage: bool = False
+) -> HttpResponse:
+    """Return an error response: JSON for a request from a script, and otherwise an HTML page.
+
+    :param is_outage: whether the database is down, so that the page must not ask for the user.
+    """
     if request.path in JSON_PATHS:
         return JsonResponse({"error": reason}, status=status)
-    return render(request, "refused.html", {"reason": reason}, status=status)
+    return render(
+        request, "refused.html", {"reason": reason, "is_outage": is_outage}, status=status
+    )
 
 
 def refuse(request: HttpRequest, reason: str, status: int = 403) -> NoReturn:
@@ -127,8 +150,8 @@ def refuse(request: HttpRequest, reason: str, status: int = 403) -> NoReturn:
     raise ImmediateHttpResponse(refusal(request, reason, status))
 
 
-def _client(request: HttpRequest) -> str:
-    return limits.client_of(request.META["REMOTE_ADDR"])
+def _client(request: HttpRequest, prefix: int = 64) -> str:
+    return limits.client_of(request.META["REMOTE_ADDR"], prefix)
 
 
 def count(request: HttpRequest, limit: RateLimit) -> None:
@@ -140,7 +163,8 @@ def count(request: HttpRequest, limit: RateLimit) -> None:
 def count_mail(request: HttpRequest, email: str) -> None:
     """Count an e-mail that is about to be sent against the e-mail rate limits. If one is reached,
     end the request with status 429."""
-    _take(request, {MAIL_OF_CLIENT: _client(request)} | _keys_of_sent_mail(request, email))
+    client = _client(request, HOUSEHOLD_PREFIX)
+    _take(request, {MAIL_OF_CLIENT: client} | _keys_of_sent_mail(request, email))
 
 
 def uncount_mail(request: HttpRequest, email: str) -> None:
@@ -155,29 +179,30 @@ def _keys_of_sent_mail(request: HttpRequest, email: str) -> dict[RateLimit, str]
     return {
         ALL_MAIL: "",
         MAIL_TO_MAILBOX: mailbox,
-        MAIL_OF_CLIENT_TO_MAILBOX: f"{_client(request)} {mailbox}",
+        MAIL_OF_CLIENT_TO_MAILBOX: f"{_client(request, CUSTOMER_PREFIX)} {mailbox}",
     }
 
 
-def count_guess(request: HttpRequest, email: str) -> None:
-    """Count a password that is about to be checked, whether or not the address has an account. If
-    a limit is reached, end the request with status 429."""
-    _take(request, _keys_of_guess(request, email))
+@contextmanager
+def counted_guess(request: HttpRequest, email: str, hashes: Iterable[str]) -> Iterator[None]:
+    """Count a password that a ``with`` block refuses by raising, whether or not the address has an
+    account. If a limit is reached, end the request with status 429 before the block.
 
-
-def uncount_guess(request: HttpRequest, email: str) -> None:
-    """Undo ``count_guess`` for a password that was right."""
-    limits.give_back(_keys_of_guess(request, email))
-
-
-def _keys_of_guess(request: HttpRequest, email: str) -> dict[RateLimit, str]:
-    # A digest keeps long addresses from filling the memory.
-    mailbox = hashlib.blake2s(limits.mailbox_of(email).encode(), digest_size=12).hexdigest()
-    return {
+    :param hashes: the stored password of the address, if it has one. The guesses count against
+        that password, so a new one is not blocked, even if another process has set it.
+    """
+    # The variants of a mailbox must not share a count, because that would reveal which of them has
+    # a password. A digest keeps long addresses from filling the memory.
+    subject = " ".join([email.lower(), *hashes])
+    account = hashlib.blake2s(subject.encode(), digest_size=12).hexdigest()
+    keys = {
         GUESSES_OF_CLIENT: _client(request),
-        GUESSES_AT_MAILBOX: mailbox,
-        GUESSES_OF_CLIENT_AT_MAILBOX: f"{_client(request)} {mailbox}",
+        GUESSES_AT_ACCOUNT: account,
+        GUESSES_OF_CLIENT_AT_ACCOUNT: f"{_client(request, CUSTOMER_PREFIX)} {account}",
     }
+    _take(request, keys)
+    yield
+    limits.give_back(keys)
 
 
 def _take(request: HttpRequest, keys: Mapping[RateLimit, str]) -> None:
@@ -185,10 +210,15 @@ def _take(request: HttpRequest, keys: Mapping[RateLimit, str]) -> None:
     if reached is None:
         return
     limit, seconds = reached
-    _logger.warning(f"{limit.advice} The refused client is %s.", _client(request))
+    _log_refusal(limit.advice, _client(request))
     response = refusal(request, f"{limit.refusal} Try again in {_duration(seconds)}.", 429)
     response["Retry-After"] = math.ceil(seconds)
     raise ImmediateHttpResponse(response)
+
+
+def _log_refusal(advice: str, client: str) -> None:
+    # The advice is part of the format, because ``OnceAMinute`` throttles each format separately.
+    _logger.warning(f"{advice} The refused client is %s.", client)
 
 
 def _duration(seconds: float) -> str:
@@ -210,12 +240,13 @@ def waits_for(service: str, *, only: str | None = None) -> Callable[[View], View
         def limited(request: HttpRequest) -> HttpResponse:
             if settings.CONFIG.is_development or only not in (None, request.method):
                 return view(request)
+            database.release_connection()
             with WAITING[service].hold(_client(request)) as has_slot:
                 if has_slot:
                     return view(request)
-            _logger.warning(
-                f"Too many requests wait for {service}. If this repeats, check that it responds"
-                " quickly, or block abusive clients in the proxy. The refused client is %s.",
+            _log_refusal(
+                f"Too many requests wait for {service}. This limit is fixed. If this repeats, check"
+                f" whether {service} is slow.",
                 _client(request),
             )
             return refusal(request, "The server is busy. Try again in a few seconds.", 503)
@@ -235,12 +266,12 @@ def limit_requests(application: WSGIApplication) -> WSGIApplication:
     def respond(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
         client = limits.client_of(environ["REMOTE_ADDR"])
         is_json = environ["PATH_INFO"] in JSON_PATHS
-        keys = {REQUESTS: f"{client} {is_json}"}
+        keys = {TOKEN_REQUESTS if is_json else FORM_REQUESTS: client}
         reached = None if settings.CONFIG.is_development else limits.take(keys)
         if reached is None:
             return application(environ, start_response)
         limit, seconds = reached
-        _logger.warning(f"{limit.advice} The refused client is %s.", client)
+        _log_refusal(limit.advice, client)
         body = json.dumps({"error": limit.refusal}) if is_json else limit.refusal
         headers = [
             ("Content-Type", "application/json" if is_json else "text/plain"),
@@ -265,14 +296,51 @@ def request_middleware(view: View) -> View:
             return HttpResponseNotAllowed(["GET", "HEAD", "POST"])
         values = [*request.GET.values(), *request.POST.values()]
         if any(len(str(value).encode(errors="replace")) > MAX_PARAMETER_BYTES for value in values):
-            return refusal(request, f"A parameter has more than {MAX_PARAMETER_BYTES} bytes.", 400)
+            reason = f"A parameter has more than {MAX_PARAMETER_BYTES} bytes."
+            _log_refusal(f"{reason} This limit is fixed.", _client(request))
+            return refusal(request, reason, 400)
         session_key = request.COOKIES.get(settings.SESSION_COOKIE_NAME)
         may_write = request.method == "POST" or request.path.endswith("/callback/")
         if not session_key or not may_write or request.path in JSON_PATHS:
             return view(request)
-        with _sessions_in_use.hold(session_key) as has_slot:
-            if has_slot:
-                return view(request)
+        try:
+            with _hold_session(session_key) as is_held:
+                if is_held:
+                    return view(request)
+        except database.UNAVAILABLE as error:
+            return _outage(request, error)
+        _log_refusal(
+            "A browser may send one form at a time. This limit is fixed.", _client(request)
+        )
         return refusal(request, "Your previous request is still running. Try again.", 429)
 
     return respond
+
+
+@contextmanager
+def _hold_session(session_key: str) -> Iterator[bool]:
+    """Reserve a session for one request. Yield False if a request in any server has it."""
+    with _sessions_in_use.hold(session_key) as has_slot:
+        if not has_slot:
+            yield False
+            return
+        with database.session_lock(session_key) as is_locked:
+            yield is_locked
+
+
+class OutageMiddleware(MiddlewareMixin):
+    """Responds with 503 while the database is unavailable. Browsers keep their cookies."""
+
+    def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
+        """Return the response for an exception of a view; None if it has another cause."""
+        return _outage(request, error) if isinstance(error, database.UNAVAILABLE) else None
+
+
+def _outage(request: HttpRequest, error: Exception) -> HttpResponse:
+    _logger.error(
+        "%s Nobody can sign in or get a token until it is back.", database.describe(error)
+    )
+    reason = "Accounts are unavailable. Try again in a few seconds."
+    response = refusal(request, reason, 503, is_outage=True)
+    response["Retry-After"] = 2
+    return response

@@ -17,10 +17,10 @@ from typing import Any
 from django.conf import settings
 from django.contrib.auth.models import User
 from django.contrib.auth.signals import user_logged_in, user_logged_out
-from django.db import transaction
 from django.dispatch import receiver
 from django.http import HttpRequest, HttpResponse
 
+from nuntwist.accounts import database
 from nuntwist.accounts.models import Identity
 
 View = Callable[[HttpRequest], HttpResponse]
@@ -85,9 +85,9 @@ def _verified(signed: str, max_age: int | None = None) -> str | None:
 
 @receiver(user_logged_in)
 def _take_id(request: HttpRequest, user: User, **_: object) -> None:
-    # If two sign-ins race for the same guest id, SQLite's write lock serialises them, so the second
+    # If two sign-ins race for the same guest id, the write lock serialises them, so the second
     # finds the id taken and gets a new one.
-    with transaction.atomic():
+    with database.write_transaction():
         Identity.objects.get_or_create(user=user, defaults={"id": guest_of(request) or new_id()})
 
 

@@ -10,9 +10,12 @@ import ipaddress
 import logging
 import threading
 import time
+from array import array
+from bisect import bisect
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 
 HOUR = 3600
 DAY = 24 * HOUR
@@ -27,14 +30,14 @@ QUIET_SECONDS = 60
 """The time between two log records of the same kind."""
 
 
-def client_of(ip_address: str) -> str:
-    """Return the key that identifies a client for rate limiting: its IPv4 address, or its IPv6 /64
-    network, which usually has a single owner."""
+def client_of(ip_address: str, prefix: int = 64) -> str:
+    """Return the key that identifies a client for rate limiting: its IPv4 address, or its IPv6
+    network of ``prefix`` bits. A /64 usually has a single owner."""
     try:
         parsed = ipaddress.IPv6Address(ip_address)
     except ValueError:
         return ip_address
-    return str(parsed.ipv4_mapped or ipaddress.IPv6Network((int(parsed), 64), strict=False))
+    return str(parsed.ipv4_mapped or ipaddress.IPv6Network((int(parsed), prefix), strict=False))
 
 
 def mailbox_of(email: str) -> str:
@@ -63,11 +66,11 @@ class RateLimit:
         self.refusal = refusal
         self.advice = advice
         self._counts = counts
-        self._events: OrderedDict[str, list[float]] = OrderedDict()
+        self._events: OrderedDict[str, array[float]] = OrderedDict()
 
     def seconds_to_wait(self, key: str, now: float) -> float:
         """Return the seconds until the key may have another event; 0 if it is allowed now."""
-        events = self._events.get(key, [])
+        events = self._events.get(key, ())
         wait = 0.0
         for window, count in self._counts.items():
             if len(events) >= count:
@@ -76,13 +79,17 @@ class RateLimit:
         return wait
 
     def add(self, key: str, now: float) -> None:
-        """Count an event."""
-        events = self._events.setdefault(key, [])
+        """Count an event, and forget the events and the keys that have expired."""
+        events = self._events.setdefault(key, array("d"))
         events.append(now)
-        del events[: -max(self._counts.values())]
+        del events[: bisect(events, now - max(self._counts))]
         self._events.move_to_end(key)
-        if len(self._events) > MAX_KEYS:
+        while len(self._events) > MAX_KEYS or self._has_expired_key(now):
             self._events.popitem(last=False)
+
+    def _has_expired_key(self, now: float) -> bool:
+        events = next(iter(self._events.values()))
+        return not events or events[-1] + max(self._counts) <= now
 
     def remove_last(self, key: str) -> None:
         """Forget the newest event of a key."""
@@ -115,6 +122,36 @@ def give_back(keys: Mapping[RateLimit, str]) -> None:
             limit.remove_last(key)
 
 
+@dataclass(eq=False)
+class _QueuedThread:
+    key: str
+    slots: Slots
+    woken: threading.Event
+    has_slot: bool = False
+
+
+class SlotQueue:
+    """The threads that wait for a slot. As in :mod:`nuntwist.base.fair_limiter`, a full queue
+    refuses the newest request of the key that has the most. The caller holds the lock."""
+
+    def __init__(self, size: int) -> None:
+        self._size = size
+        self.waiters: list[_QueuedThread] = []
+
+    def add(self, waiter: _QueuedThread) -> None:
+        """Queue a request, and refuse one if the queue is then too long."""
+        self.waiters.append(waiter)
+        if len(self.waiters) > self._size:
+            [(longest, _)] = Counter(other.key for other in self.waiters).most_common(1)
+            self.wake(next(other for other in reversed(self.waiters) if other.key == longest))
+
+    def wake(self, waiter: _QueuedThread) -> None:
+        """End the wait of a request, unless it has ended."""
+        if not waiter.woken.is_set():
+            self.waiters.remove(waiter)
+            waiter.woken.set()
+
+
 class Slots:
     """Limits the number of concurrent requests, per key and in total.
 
@@ -122,12 +159,11 @@ class Slots:
         arrival, as far as the limit of their key allows. Without a queue, no request waits.
     """
 
-    def __init__(self, *, for_each: int, total: int, queue: Slots | None = None) -> None:
+    def __init__(self, *, for_each: int, total: int, queue: SlotQueue | None = None) -> None:
         self._for_each = for_each
         self._total = total
         self._queue = queue
         self._running: Counter[str] = Counter()
-        self._waiting: dict[threading.Event, str] = {}
 
     @contextmanager
     def hold(self, key: str) -> Iterator[bool]:
@@ -144,15 +180,14 @@ class Slots:
         with _lock:
             if self._take(key):
                 return True
-            if self._queue is None or not self._queue._take(key):
+            if self._queue is None:
                 return False
-            turn = threading.Event()
-            self._waiting[turn] = key
-        turn.wait(QUEUE_SECONDS)
-        self._queue._release(key)
+            waiter = _QueuedThread(key, self, threading.Event())
+            self._queue.add(waiter)
+        waiter.woken.wait(QUEUE_SECONDS)
         with _lock:
-            self._waiting.pop(turn, None)
-            return turn.is_set()
+            self._queue.wake(waiter)
+            return waiter.has_slot
 
     def _take(self, key: str) -> bool:
         is_free = self._running[key] < self._for_each and self._running.total() < self._total
@@ -163,10 +198,12 @@ class Slots:
     def _release(self, key: str) -> None:
         with _lock:
             self._running -= Counter([key])
-            for turn, waiting_key in self._waiting.items():
-                if self._take(waiting_key):
-                    del self._waiting[turn]
-                    turn.set()
+            if self._queue is None:
+                return
+            for waiter in self._queue.waiters:
+                if waiter.slots is self and self._take(waiter.key):
+                    waiter.has_slot = True
+                    self._queue.wake(waiter)
                     return
 
 

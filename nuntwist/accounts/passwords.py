@@ -18,7 +18,11 @@ from allauth.account.fields import PasswordField
 from allauth.account.forms import LoginForm, SetPasswordForm
 from allauth.account.models import EmailAddress
 from allauth.account.signals import password_set
-from allauth.account.utils import get_next_redirect_url, passthrough_next_redirect_url
+from allauth.account.utils import (
+    filter_users_by_email,
+    get_next_redirect_url,
+    passthrough_next_redirect_url,
+)
 from allauth.core import context as allauth_context
 from django import forms
 from django.conf import settings
@@ -28,13 +32,12 @@ from django.contrib.auth.models import User
 from django.contrib.auth.password_validation import validate_password
 from django.core.exceptions import ValidationError
 from django.core.validators import validate_email
-from django.db import transaction
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import render
 from django.urls import URLPattern, path
 from django.views.decorators.cache import never_cache
 
-from nuntwist.accounts import codes, guards
+from nuntwist.accounts import codes, database, guards
 from nuntwist.accounts.guests import View, new_id
 from nuntwist.accounts.models import Identity
 
@@ -47,6 +50,11 @@ class PasswordHasher(PBKDF2PasswordHasher):
     one, a class that signs in at once would time out in the queue of a slow machine."""
 
     iterations = 600_000
+
+    def encode(self, password: str, salt: str, iterations: int | None = None) -> str:
+        """Hash a password, without occupying a connection to the database meanwhile."""
+        database.release_connection()
+        return super().encode(password, salt, iterations)
 
 
 def routes() -> list[URLPattern]:
@@ -105,10 +113,10 @@ class PasswordLoginForm(LoginForm):
         if self.errors:
             return self.cleaned_data
         email = self.cleaned_data["login"]
-        guards.count_guess(self.request, email)
-        cleaned = super().clean()
-        guards.uncount_guess(self.request, email)
-        return cleaned
+        users = filter_users_by_email(email, prefer_verified=True)
+        hashes = sorted(user.password for user in users if user.has_usable_password())
+        with guards.counted_guess(self.request, email, hashes):
+            return super().clean()
 
 
 class OwnAddressForm(forms.Form):
@@ -179,7 +187,7 @@ def set_as_operator(email: str, read_password: Callable[[], str], *, create: boo
     validate_password(password, user)
     # Hash before the transaction, which blocks the writes of a running server.
     user.set_password(password)
-    with transaction.atomic():
+    with database.write_transaction():
         if accounts.update(password=user.password):
             return
         User.objects.filter(email=email, identity=None).delete()

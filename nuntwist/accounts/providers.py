@@ -3,9 +3,17 @@
 from allauth.account.models import EmailAddress
 from allauth.socialaccount.providers.github.provider import GitHubProvider
 from allauth.socialaccount.providers.google.provider import GoogleProvider
+from django.http import HttpRequest
+
+from nuntwist.accounts.database import storable
 
 
-class _AsciiAddresses:
+class _CheckedProfile:
+    def sociallogin_from_response(self, request: HttpRequest, response: object) -> object:
+        """Read a user's profile, which may have any character, so that it can be stored."""
+        cleaned = storable(response)
+        return super().sociallogin_from_response(request, cleaned)  # type: ignore[misc]  # A mixin.
+
     def extract_email_addresses(self, data: dict[str, object]) -> list[EmailAddress]:
         """Return the user's e-mail addresses, without those that have non-ASCII characters.
 
@@ -16,13 +24,13 @@ class _AsciiAddresses:
         return [address for address in addresses if address.email.isascii()]
 
 
-class GitHub(_AsciiAddresses, GitHubProvider):
+class GitHub(_CheckedProfile, GitHubProvider):
     """Signs in the users of GitHub."""
 
     package = GitHubProvider.get_package()
 
 
-class Google(_AsciiAddresses, GoogleProvider):
+class Google(_CheckedProfile, GoogleProvider):
     """Signs in the users of Google."""
 
     package = GoogleProvider.get_package()

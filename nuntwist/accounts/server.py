@@ -13,14 +13,14 @@ from collections.abc import Callable
 from typing import Any
 
 from django.conf import settings
-from django.core.management import call_command
 from django.core.wsgi import get_wsgi_application
-from django.db import DatabaseError, connection, transaction
+from django.db import Error
 from waitress.server import create_server
 
 from nuntwist.accounts.config import THREADS, AccountsStartError
 
 CLEAN_SECONDS = 60
+CHECK_POOL_SECONDS = 1
 _logger = logging.getLogger(__name__)
 
 
@@ -35,28 +35,23 @@ def serve(on_ready: Callable[[], None], listener: socket.socket | None = None) -
     os.umask(0o077)
     os.environ["DJANGO_SETTINGS_MODULE"] = "nuntwist.accounts.settings"
     application = get_wsgi_application()
-    try:
-        # Django commits a migration before it records it, and a crash in between would make every
-        # later start fail. SQLite can turn its foreign key checks off only outside a transaction.
-        with connection.constraint_checks_disabled(), transaction.atomic():
-            call_command("migrate", verbosity=0)
-    except DatabaseError as error:
-        raise AccountsStartError(
-            f"Cannot use the database in {settings.CONFIG.data}: {error}."
-        ) from None
-    # This module can be imported only after Django is set up.
+    # These modules can be imported only after Django is set up.
+    from nuntwist.accounts import database
     from nuntwist.accounts.guards import limit_requests
 
+    database.set_up()
     server = _listen(limit_requests(application), settings.CONFIG.address, listener)
     print(f"The accounts server listens on {_address_of(server)}.", flush=True)
     threading.Thread(target=_clean_forever, daemon=True).start()
+    if settings.SCHEMA is not None:
+        threading.Thread(target=_check_pool_forever, daemon=True).start()
     on_ready()
     server.run()
 
 
 def _clean_forever() -> None:
     # The models can be imported only after Django is set up.
-    from nuntwist.accounts import sessions
+    from nuntwist.accounts import database, sessions
 
     cleaners = [sessions.delete_long_unfinished, sessions.delete_expired]
     while True:
@@ -64,9 +59,18 @@ def _clean_forever() -> None:
             for clean in cleaners:
                 clean()
             cleaners = [sessions.delete_expired]
-        except DatabaseError as error:
-            _logger.error("Expired sessions were not deleted: %s. Check the disk.", error)
+        except Error as error:
+            _logger.error("Expired sessions were not deleted. %s", database.describe(error))
+        database.release_connection()
         time.sleep(CLEAN_SECONDS)
+
+
+def _check_pool_forever() -> None:
+    from nuntwist.accounts import database
+
+    while True:
+        time.sleep(CHECK_POOL_SECONDS)
+        database.replace_broken_connections()
 
 
 def _listen(application: Any, address: str, listener: socket.socket | None) -> Any:

@@ -12,9 +12,10 @@ from django.contrib.auth.models import User
 from django.contrib.auth.signals import user_logged_in
 from django.contrib.sessions.backends import db
 from django.contrib.sessions.models import Session
-from django.db import transaction
 from django.dispatch import receiver
 from django.utils import timezone
+
+from nuntwist.accounts import database
 
 SIGN_IN_SECONDS: int = settings.ACCOUNT_LOGIN_BY_CODE_TIMEOUT + 5 * 60
 """How long the session and the unconfirmed user of an unfinished sign-in are kept, in seconds."""
@@ -22,7 +23,7 @@ MAX_SESSIONS = 50
 """The maximum number of sessions of an account. A further sign-in ends the oldest session."""
 BATCH_ROWS = 200
 """The maximum number of rows that one cleanup transaction deletes. Small transactions let sign-ins
-acquire SQLite's write lock in between."""
+acquire the write lock in between."""
 
 
 class SessionStore(db.SessionStore):
@@ -30,6 +31,10 @@ class SessionStore(db.SessionStore):
 
     Do not rename this class: Django signs the stored sessions with its name.
     """
+
+    def __init__(self, session_key: str | None = None) -> None:
+        # A cookie can hold any character, and PostgreSQL refuses a query with NUL in it.
+        super().__init__(session_key if session_key and session_key.isalnum() else None)
 
     def get_session_cookie_age(self) -> int:
         """Return the lifetime of the session's cookie and database row, in seconds."""
@@ -50,13 +55,13 @@ def delete_expired() -> None:
     now = timezone.now()
     expired = Session.objects.filter(expire_date__lt=now)
     while keys := list(expired.values_list("pk", flat=True)[:BATCH_ROWS]):
-        with transaction.atomic():
+        with database.write_transaction():
             Session.objects.filter(pk__in=keys).delete()
             UserSession.objects.filter(session_key__in=keys).delete()
     asked_before = now - timedelta(seconds=SIGN_IN_SECONDS)
     abandoned = User.objects.filter(identity=None, date_joined__lt=asked_before)
     while keys := list(abandoned.values_list("pk", flat=True)[:BATCH_ROWS]):
-        with transaction.atomic():
+        with database.write_transaction():
             abandoned.filter(pk__in=keys).delete()
 
 

@@ -9,20 +9,31 @@ from django.core.mail.utils import DNS_NAME
 from nuntwist.accounts import config
 
 CONFIG = config.read(environ)
-SECRET_KEY = config.open_data(CONFIG.data)
-DATABASES = {
-    "default": {
-        "ENGINE": "django.db.backends.sqlite3",
-        "NAME": CONFIG.data / "accounts.sqlite3",
-        "OPTIONS": {
-            "transaction_mode": "IMMEDIATE",
-            # A container with a read-only root has no directory for temporary files.
-            "init_command": "PRAGMA journal_mode=WAL; PRAGMA temp_store=MEMORY",
-            # On a busy machine, a burst of sign-ins can wait for the lock beyond the default 5 s.
-            "timeout": 20,
-        },
+if isinstance(CONFIG.store, config.PostgresLocation):
+    from nuntwist.accounts.postgresql import AccountsSchema, SessionLocks
+
+    # The secret is in the database, so ``database.set_up`` assigns SECRET_KEY.
+    _schema = AccountsSchema(CONFIG.store)
+    SCHEMA: AccountsSchema | None = _schema
+    SESSION_LOCKS: SessionLocks | None = SessionLocks(_schema)
+    DATABASES = {"default": _schema.django_settings()}
+else:
+    SCHEMA = None
+    SESSION_LOCKS = None
+    SECRET_KEY = config.open_data(CONFIG.store)
+    DATABASES = {
+        "default": {
+            "ENGINE": "django.db.backends.sqlite3",
+            "NAME": CONFIG.store / config.SQLITE_FILE,
+            "OPTIONS": {
+                "transaction_mode": "IMMEDIATE",
+                # A container with a read-only root has no directory for temporary files.
+                "init_command": "PRAGMA journal_mode=WAL; PRAGMA temp_store=MEMORY",
+                # On a busy machine, a burst of sign-ins can wait for the lock beyond the default.
+                "timeout": 20,
+            },
+        }
     }
-}
 
 # In development, the module ``proxies`` checks the host, because Django has no ranges of addresses.
 ALLOWED_HOSTS = ["*" if CONFIG.is_development else CONFIG.host]
@@ -47,6 +58,7 @@ MIDDLEWARE = [
     "django.middleware.security.SecurityMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
     "nuntwist.accounts.guards.request_middleware",
+    "nuntwist.accounts.guards.OutageMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
@@ -77,6 +89,7 @@ LOGGING = {
             "allauth": "ERROR",
             "django": "ERROR",
             "nuntwist.accounts": "WARNING",
+            "psycopg": "WARNING",
             "waitress": "WARNING",
             # Silence this logger's warning, which it emits whenever a request waits for a thread.
             "waitress.queue": "ERROR",

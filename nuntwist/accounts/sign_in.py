@@ -11,7 +11,7 @@ from django.contrib.auth.models import User
 from django.http import HttpRequest, HttpResponse
 from django.urls import URLPattern, path
 
-from nuntwist.accounts import guards
+from nuntwist.accounts import database, guards
 
 _PARAMETERS = {"next", "csrfmiddlewaretoken"}
 _logger = logging.getLogger(__name__)
@@ -56,11 +56,17 @@ class ProviderAdapter(DefaultSocialAccountAdapter):
         same_address = User.objects.filter(email=address.email.lower())
         # Anybody can create an unconfirmed user by requesting a code for this address. Delete that
         # user, so that it does not lock out the address's owner.
-        same_address.filter(identity=None).delete()
+        with database.write_transaction():
+            same_address.filter(identity=None).delete()
         if same_address.exists():
             guards.refuse(request, "This address has an account already. Sign in with a code.")
         sociallogin.email_addresses = [address]
         sociallogin.user.email = address.email.lower()
+
+    def get_requests_session(self) -> object:
+        """Return the HTTP client for a request to the provider, which may respond slowly."""
+        database.release_connection()
+        return super().get_requests_session()
 
     def on_authentication_error(
         self, request: HttpRequest, provider: object, exception: object = None, **_: object

@@ -5,7 +5,6 @@ import time
 from functools import wraps
 
 import jwt
-import requests
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from django.conf import settings
 from django.contrib.auth import logout
@@ -16,7 +15,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_POST, require_safe
 
-from nuntwist.accounts import guards
+from nuntwist.accounts import database, guards
 from nuntwist.accounts.guests import View, guest_of, new_id, remember_guest
 from nuntwist.accounts.models import Identity
 from nuntwist.accounts.profiles import profile_of
@@ -121,6 +120,9 @@ def token(request: HttpRequest) -> HttpResponse:
 @guards.waits_for("the node")
 def delete(request: HttpRequest) -> HttpResponse:
     """Have the node remove the keys of the account or the guest, and then delete that user."""
+    # Import late, because the library takes 4 MiB, and most servers seldom need it.
+    import requests
+
     account = _account_of(request)
     subject = _id_of(account) if account else guest_of(request)
     # Check that the page means the user in the cookie. A tab may still show the previous user after
@@ -129,6 +131,7 @@ def delete(request: HttpRequest) -> HttpResponse:
         return guards.refusal(request, "This browser has another user now. Reload the page.", 409)
     guards.count(request, guards.DELETIONS)
     grant = _grant(subject, account)
+    database.release_connection()
     try:
         requests.post(
             f"{settings.CONFIG.node_url}/v1/db/{settings.CONFIG.database}/call",
@@ -139,8 +142,9 @@ def delete(request: HttpRequest) -> HttpResponse:
     except requests.RequestException as error:
         _logger.error("The call of the function delete_account has failed: %s", error)
         return guards.refusal(request, "Your account could not be deleted. Try again later.", 503)
-    Identity.objects.get_or_create(id=subject)
-    logout(request)
-    if account:
-        account.delete()
+    with database.write_transaction():
+        Identity.objects.get_or_create(id=subject)
+        logout(request)
+        if account:
+            account.delete()
     return JsonResponse({})

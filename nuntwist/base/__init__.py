@@ -9,11 +9,13 @@ In reading order:
 - ``heap``: hides the data from the garbage collector.
 - ``limits``: quotas, and the limits that parts of a node share.
 - ``client_memory``: the pool of memory for the watches and buffers of clients.
+- ``fair_limiter``: shares threads or connections among addresses, and bounds what waits for them.
 - ``recent``: a cache with a limited number of entries.
 - ``log_throttle``: limits how often a repeated event is written to the server log.
 - ``metrics``: the counters and the identity of a node.
 - ``error_reports``: passes an application's exceptions to ``logging`` and to Sentry.
 - ``time_limit``: interrupts the code of an application that blocks the reactor.
 - ``addresses``: parses the addresses in settings, and formats addresses for the server log.
+- ``postgresql``: reads the URL of PostgreSQL, and connects to it.
 - ``service_links``: recognises the environment variables that Kubernetes sets for services.
 """

@@ -20,6 +20,8 @@ UNIX = "unix"
 """The address of clients that connect through a unix socket, in settings and the server log."""
 PROXIED = "haproxy:"
 """The prefix of an endpoint for connections that come through a proxy."""
+NOWHERE = "restore-app.invalid:3014"
+"""The address of the private node that restores into an engine. No other node dials it."""
 _OFF = frozenset({"", "off", "none"})
 _HOST_PORT = re.compile(r"(?P<host>\[[^\[\]]*\]|[^:\[\]=]*):(?P<port>[0-9]+)")
 _HOST_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
@@ -116,7 +118,7 @@ def in_short(address: str) -> str:
         return address
     if arguments[:1] != ["tls"] or len(arguments) != 3:
         return address
-    return f"tls:{_joined(arguments[1], arguments[2])}"
+    return f"tls:{join_address(arguments[1], arguments[2])}"
 
 
 def is_local(endpoint: str) -> bool:
@@ -130,6 +132,11 @@ def is_local(endpoint: str) -> bool:
 def has_tls(endpoint: str) -> bool:
     """Whether an endpoint speaks TLS."""
     return endpoint.removeprefix(PROXIED).startswith("ssl:")
+
+
+def is_postgresql(url: str) -> bool:
+    """Whether a URL names PostgreSQL."""
+    return url.startswith(("postgresql://", "postgres://"))
 
 
 def is_elsewhere(address: str) -> bool:
@@ -151,7 +158,7 @@ def host_and_port(endpoint: str) -> str | None:
     host = named.get("interface")
     if arguments[0] not in ("tcp", "tcp6") or len(arguments) < 2 or not host:
         return None
-    return _joined(host, arguments[1])
+    return join_address(host, arguments[1])
 
 
 def split_endpoint(endpoint: str) -> tuple[list[str], dict[str, str]]:
@@ -237,8 +244,9 @@ def listening_name(port: Any) -> str:
 
 def _name_of(address: Any) -> str:
     host = getattr(address, "host", None)
-    return _joined(host, address.port) if host else str(address)
+    return join_address(host, address.port) if host else str(address)
 
 
-def _joined(host: str, port: object) -> str:
+def join_address(host: str, port: object) -> str:
+    """Return ``host:port``, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

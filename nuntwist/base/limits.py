@@ -26,6 +26,8 @@ value. This is higher than ``KEY_MEMORY`` because such a key is also kept in par
 VISITOR_PERCENT: Final = 90
 """The percentage of the memory limit that visitors may fill. The rest is reserved for trusted
 clients."""
+WARNING_PERCENT: Final = 80
+"""The percentage of the memory limit from which the operator is warned."""
 _NO_LIMIT: Final = 1 << 62
 
 
@@ -68,6 +70,24 @@ class Memory:
     def used(self) -> int:
         """The estimated memory in use, in bytes."""
         return (self.limit or _NO_LIMIT) - self.room
+
+    @property
+    def warning(self) -> str | None:
+        """The text that tells the operator that the memory is nearly full, or full; else None."""
+        if not 0 < self.limit * WARNING_PERCENT <= self.used * 100:
+            return None
+        # Round, because refusals keep the data just below a limit.
+        percent = round(self.used * 100 / self.limit)
+        if percent >= 100:
+            effect = "nobody can add data"
+        elif percent >= VISITOR_PERCENT:
+            effect = "visitors cannot add data"
+        else:
+            effect = f"visitors may fill only {VISITOR_PERCENT} %"
+        return (
+            f"the data is at {percent} % of its memory limit, and {effect}: remove keys, add"
+            " memory, or raise NUN_MAX_MEMORY"
+        )
 
     def fits(self, more: int, *, is_visitor: bool = False) -> bool:
         """Whether ``more`` additional bytes fit within the memory limit. Zero or a negative number

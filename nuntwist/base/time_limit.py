@@ -44,6 +44,11 @@ SHORT_SECONDS: Final = 0.1
 has used up the whole normal limit."""
 QUERY_SECONDS: Final = 0.1
 """The time limit in seconds for one run of a query function."""
+QUERY_REMEDY: Final = (
+    "read fewer keys with `where` or `limit`, page through them with context.paginate, or store"
+    " totals and joined fields when you write"
+)
+"""The advice for a query function that exceeds a limit."""
 LATE_TICK_SECONDS: Final = 1.5 * TICK_SECONDS
 QUERY_LATE_WEIGHT: Final = 0.1
 """If two timer signals are over ``LATE_TICK_SECONDS`` apart, a query is charged only this fraction
@@ -331,7 +336,9 @@ class TimeLimit:
             line = own_frames[0].f_lineno or code.co_firstlineno
             place = f"{os.path.basename(code.co_filename)}, line {line}"
         reason = f"interrupted in {place}, after blocking the node for {limit:g} s"
-        if limit < self._seconds and self._cpu_before_query is None:
+        if self._cpu_before_query is not None:
+            reason += f": {QUERY_REMEDY}"
+        elif limit < self._seconds:
             reason += f" (the limit is lower because code has just blocked for {self._seconds:g} s)"
         return reason
 

@@ -48,7 +48,7 @@ from nuntwist.cli.usage import OF_A_NODE, refuse_unused
 from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
 from nuntwist.database.file_records import FILE_PREFIX
 from nuntwist.database.ranges import Ranges, matched_by, union
-from nuntwist.errors import counted
+from nuntwist.errors import NodeError, counted
 from nuntwist.protocol.classic.fixed_texts import DATABASE_EXISTS, UNKNOWN_RESTORE_MODE
 from nuntwist.storage.backups.credentials import LeftOut
 from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
@@ -187,7 +187,7 @@ def make_backup(
     """Do the work of :func:`backup`, whose options these are, and print the result.
 
     :param last_step: copies whatever else belongs to the backup, before the archive gets its name.
-        It is told whether the backup is complete so far, and may raise CliError.
+        It is told whether the backup is complete so far, and may raise NodeError.
     :raise CliError: if the backup has failed, or is incomplete.
     """
     began = time.monotonic()
@@ -204,7 +204,7 @@ def make_backup(
         problems.extend(copying.copy(contents.references))
         try:
             last_step(not problems)
-        except CliError as error:
+        except NodeError as error:
             problems.append(str(error))
         if problems and force and exists(file):
             suffix = INCOMPLETE
@@ -579,6 +579,7 @@ def send(
     names: Sequence[str] = (),
     keys: int | None = None,
     files: FileRestore | None = None,
+    before_commit: Callable[[], None] = lambda: None,
 ) -> None:
     """Restore an archive, and print the result.
 
@@ -588,6 +589,7 @@ def send(
     :param keys: if given, the summary reports this number of keys instead of the node's count of
         entries, which also includes the token and the rules.
     :param files: where to find the objects of files; by default only in the node.
+    :param before_commit: called when all is sent. After it, a failure can have an unknown outcome.
     :raise CliError: if it failed.
     """
     began = time.monotonic()
@@ -613,6 +615,7 @@ def send(
                 for data in pieces:
                     _send_pieces(node, number, data)
                     bar.update(len(data))
+            before_commit()
             done = _commit(node, number)
         except BaseException as error:
             node.drop(f"restore-drop {number}")

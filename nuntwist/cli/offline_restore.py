@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +22,7 @@ def data_directory() -> Path:
     """Return the directory that ``NUN_DBS_DIR`` names, or raise CliError."""
     if not os.environ.get("NUN_DBS_DIR"):
         raise CliError("Run this with the environment of the server: NUN_DBS_DIR is not set.")
-    directory = Path(os.environ["NUN_DBS_DIR"]).absolute()
+    directory = Path(os.path.expanduser(os.environ["NUN_DBS_DIR"])).absolute()
     if not directory.is_dir():
         raise CliError(printable(f"NUN_DBS_DIR, {directory}, does not exist."))
     return directory
@@ -53,29 +53,38 @@ def as_owner_of(directory: Path) -> dict[str, Any]:
 
 
 @contextmanager
-def private_node(replaced: Iterable[str]) -> Iterator[RemoteNode]:
+def private_node(replaced: Iterable[str], engine_cache: Path | None = None) -> Iterator[RemoteNode]:
     """Run a node on the data directory, which only the caller can use.
 
     :param replaced: the databases that it does not keep in memory.
+    :param engine_cache: an empty directory. With it, the node instead joins the replica set in
+        ``NUN_OPLOG``, which must have no other nodes.
     :raise CliError: if it does not start. It has printed the reason then.
     """
     password = secrets.token_hex(16)
     names = [name for name in replaced if is_name(name.encode())]
+    command = [sys.executable, "-P", "-m", "nuntwist.server.restore_node"]
+    directory = engine_cache or data_directory()
     process = subprocess.Popen(
-        [sys.executable, "-P", "-m", "nuntwist.server.restore_node"],
+        command if engine_cache is None else [*command, "engine"],
+        env=os.environ | {"NUN_DBS_DIR": str(directory)},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         encoding="utf-8",
         # After Ctrl-C, the node must still discard the unfinished restore.
         start_new_session=True,
-        **as_owner_of(data_directory()),
+        **as_owner_of(directory),
     )
     assert process.stdout is not None
     try:
         print(password, *names, file=process.stdin, flush=True)
         address = process.stdout.readline().strip()
         if not address:
-            raise CliError("The data directory cannot be opened, so nothing was restored.")
+            place = "data directory" if engine_cache is None else "replica set"
+            raise CliError(f"The {place} cannot be opened, so nothing was restored.")
         yield RemoteNode(f"http://{address}", "restore", password, None, STEP_SECONDS)
     finally:
-        process.communicate("stop\n")
+        # The input stays open until the node has stopped, so that it never outlives this process.
+        with suppress(BrokenPipeError), process:
+            print("stop", file=process.stdin, flush=True)
+            process.wait()

@@ -100,11 +100,13 @@ def progress(label: str, length: int, step: int = 1) -> Any:
 
 @contextlib.contextmanager
 def interruptible(sentence: str) -> Iterator[None]:
-    """Turn Ctrl-C and SIGTERM into a CliError, after the ``with`` block has cleaned up.
+    """Turn Ctrl-C and SIGTERM into a CliError, after the ``with`` block has cleaned up. In a
+    program that lets Ctrl-C end it at once, SIGTERM does so too.
 
     :param sentence: the error message, which says in what state the data is left.
     """
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if signal.getsignal(signal.SIGINT) is not signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield
     except KeyboardInterrupt:

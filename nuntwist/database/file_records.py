@@ -23,6 +23,9 @@ does not ask, and would refuse such a receipt."""
 MIN_CHARGE: Final = 64 << 10
 """A file counts as at least this many bytes towards the quota of an address. This bounds the number
 of records that one address can cause."""
+PERIOD_MS: Final = 1_800_000
+"""The uploads of an address are summed by periods of this length, so that no scan of the records is
+needed to find when its quota has room again."""
 CANCELLED: Final = 1
 """The ``expires`` of a cancelled upload, which release 1.4.0 treats as an expired one."""
 MAX_NAME: Final = 255
@@ -132,6 +135,7 @@ class StoredFiles:
         self.records: dict[str, FileRecord] = {}
         self.size = 0
         self.by_address: dict[str, int] = {}
+        self._by_period: dict[tuple[str, int], int] = {}
         self.unfinished: dict[str, FileRecord] = {}
         self.reserved: dict[str, int] = {}
         self.cancelled: set[str] = set()
@@ -156,9 +160,20 @@ class StoredFiles:
         elif record.expires:
             self.unfinished[file_id] = record
 
+    def excess_until(self, address: str, allowed: int, since: int, now: int) -> int:
+        """Return the time up to which an address's uploads must stop counting, so that at most
+        ``allowed`` bytes remain. It is at least ``since``. Times are in milliseconds since 1970."""
+        for period in range(now // PERIOD_MS, since // PERIOD_MS - 1, -1):
+            allowed -= self._by_period.get((address, period), 0)
+            if allowed < 0:
+                return min(now, (period + 1) * PERIOD_MS)
+        return since
+
     def _count(self, record: FileRecord, sign: int) -> None:
         self.size += sign * record.size
         if record.expires:
             adjust_count(self.reserved, network_of(record.address), sign * record.size)
         if record.address:
-            adjust_count(self.by_address, record.address, sign * max(record.size, MIN_CHARGE))
+            charge = sign * max(record.size, MIN_CHARGE)
+            adjust_count(self.by_address, record.address, charge)
+            adjust_count(self._by_period, (record.address, record.created // PERIOD_MS), charge)

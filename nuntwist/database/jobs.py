@@ -9,6 +9,7 @@ from msgspec import DecodeError, Struct, field, json, structs
 from sortedcontainers import SortedList
 
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
+from nuntwist.base.log_throttle import LogThrottle
 
 Processes: TypeAlias = tuple[tuple[int, str], ...]
 DueJob: TypeAlias = tuple[int, int, bytes]
@@ -117,6 +118,7 @@ class StoredJobs(dict[bytes, LogEntry]):
     :ivar sorted_keys: the keys in order, for listings.
     :ivar groups: the jobs of each group that has any, in the order of their due times.
     :ivar by_address: the number of jobs that each IP address has scheduled.
+    :ivar refusal_log: throttles the warning that there is no room for more jobs.
     """
 
     def __init__(self) -> None:
@@ -124,6 +126,7 @@ class StoredJobs(dict[bytes, LogEntry]):
         self.sorted_keys: SortedList[bytes] = SortedList()
         self.groups: dict[JobGroup, SortedList[DueJob]] = {}
         self.by_address = Counter[str]()
+        self.refusal_log = LogThrottle()
 
     def apply(self, entry: LogEntry) -> None:
         """Apply the log entry that stores, replaces or removes a job."""

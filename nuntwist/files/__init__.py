@@ -10,7 +10,6 @@ they are durable. A write with that receipt gives the key its file
 - ``signing``        signs tickets, receipts and download URLs
 - ``checksum``       the checksum of an uploaded file
 - ``stores``         keep the objects in a folder or in S3
-- ``threads``        shares the threads of the store between addresses
 - ``transfers``      moves chunks between the reactor and the store
 - ``sweep``          deletes the objects that no key has
 - ``unfinished``     frees the room of cancelled and idle uploads

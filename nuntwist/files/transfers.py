@@ -1,4 +1,7 @@
-"""Moves the chunks of objects between the reactor and the file store."""
+"""Moves the chunks of objects between the reactor and the file store.
+
+A call handles one chunk that is in memory, so no thread ever waits for a client.
+"""
 
 from __future__ import annotations
 
@@ -11,18 +14,29 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
+from nuntwist.base.fair_limiter import FairLimiter
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import CANCELLED, CHECKSUM_PENDING, FileRecord
-from nuntwist.errors import CommandError, Error, ErrorKind, StorageUnavailable, storage_unavailable
+from nuntwist.errors import (
+    ALREADY_LOGGED,
+    NOT_RUNNING,
+    CommandError,
+    Error,
+    ErrorKind,
+    StorageUnavailable,
+    storage_unavailable,
+)
 from nuntwist.files.checksum import Checksum
 from nuntwist.files.signing import receipt_of
 from nuntwist.files.stores import FileStore, MissingObject, NoRoom
-from nuntwist.files.threads import FairThreads
 from nuntwist.storage.data_directory import InThread
 
+FILE_THREADS: Final = 8
+MAX_WAITING: Final = 8_192
+"""How many new transfers may wait for a thread. One that has begun is never refused halfway."""
 NO_SUCH_FILE: Final = Error(ErrorKind.NOT_FOUND, b"there is no such file")
 CHECKSUM_STEP_BYTES: Final = 4 << 20
 """How much of an object is read for its checksum in one turn of an address."""
@@ -44,7 +58,8 @@ class FileTransfers(NodePart):
         self, store: FileStore, in_thread: InThread, counters: Counters, clock: IClock
     ) -> None:
         self.store = store
-        self.threads = FairThreads(in_thread)
+        self._in_thread = in_thread
+        self._limiter = FairLimiter(FILE_THREADS, MAX_WAITING)
         self.clock = clock
         self._counters = counters
         self._throttle = LogThrottle()
@@ -56,11 +71,12 @@ class FileTransfers(NodePart):
         self._refusal = reason
 
     def stop(self) -> None:
-        self.threads.stop()
+        self._limiter.stop(CommandError(NOT_RUNNING))
 
     def in_thread(self, function: Callable[..., object], *args: object) -> Deferred[Any]:
         """Run a blocking call for the node itself, which takes turns like one more address."""
-        return self.threads.run("", partial(function, *args))
+        start = partial(self._in_thread, partial(function, *args))
+        return self._limiter.run("", start, is_admitted=True)
 
     def room(self) -> int | None:
         """Return how many more bytes fit, or None for no limit; raise CommandError on failure."""
@@ -77,10 +93,18 @@ class FileTransfers(NodePart):
             raise self._report(error) from None
 
     def receive(
-        self, database: StoredDatabase, file_id: str, offset: int, data: bytes, address: str = ""
+        self,
+        database: StoredDatabase,
+        file_id: str,
+        offset: int,
+        data: bytes,
+        address: str = "",
+        *,
+        is_admitted: bool = True,
     ) -> Deferred[tuple[int, str | None]]:
         """Store a chunk of an object that has a record, in the turn of a client's address.
 
+        :param is_admitted: False for the first chunk of a client, which may fail with Overloaded.
         :return: fires with the next offset, and the receipt if the object is durable. It fails with
             CommandError.
         """
@@ -97,7 +121,7 @@ class FileTransfers(NodePart):
                 _record(database, file_id)
                 return self.store.append(database.name, file_id, offset, data, size)
 
-            next_offset = await self._run(address, append)
+            next_offset = await self._run(address, append, is_admitted)
             self._counters.file_bytes_received += len(data)
             if next_offset != size:
                 return next_offset, None
@@ -124,7 +148,7 @@ class FileTransfers(NodePart):
         cache = self._checksums
         checksum = cache.get(file_id, Checksum())
         while checksum.length < size:
-            checksum = await self._run(address, partial(extend, checksum))
+            checksum = await self._run(address, partial(extend, checksum), is_admitted=True)
             # A concurrent request may have got further.
             checksum = max(checksum, cache.pop(file_id, checksum))
             cache[file_id] = checksum
@@ -138,10 +162,18 @@ class FileTransfers(NodePart):
             raise self._report(_DamagedObject(f"the object {file_id} has a wrong checksum"))
 
     def read(
-        self, database: StoredDatabase, file_id: str, offset: int, length: int, address: str = ""
+        self,
+        database: StoredDatabase,
+        file_id: str,
+        offset: int,
+        length: int,
+        address: str = "",
+        *,
+        is_admitted: bool = True,
     ) -> Deferred[bytes]:
         """Read a chunk of an object that has a record, in the turn of a client's address.
 
+        :param is_admitted: False for the first chunk of a client, which may fail with Overloaded.
         :return: fires with ``length`` bytes, or fewer at the end. It fails with CommandError.
         """
 
@@ -150,7 +182,7 @@ class FileTransfers(NodePart):
                 raise CommandError(b"the offset and the length must not be negative")
             expected = max(0, min(length, _record(database, file_id).size - offset))
             call = partial(self.store.read, database.name, file_id, offset, expected)
-            data: bytes = await self._run(address, call)
+            data: bytes = await self._run(address, call, is_admitted)
             if len(data) != expected:
                 raise self._report(MissingObject(f"the object {file_id} is truncated"))
             self._counters.file_bytes_sent += len(data)
@@ -158,9 +190,10 @@ class FileTransfers(NodePart):
 
         return Deferred.fromCoroutine(read())
 
-    async def _run(self, address: str, function: Callable[[], object]) -> Any:
+    async def _run(self, address: str, function: Callable[[], object], is_admitted: bool) -> Any:
+        start = partial(self._in_thread, function)
         try:
-            return await self.threads.run(address, function)
+            return await self._limiter.run(address, start, is_admitted=is_admitted)
         except StorageUnavailable as error:
             raise self._report(error) from None
 
@@ -168,7 +201,11 @@ class FileTransfers(NodePart):
         """Count and log a failure. Return the error for the client, which reveals no paths."""
         if isinstance(cause, NoRoom):
             self._counters.file_space_refusals += 1
-            error = Error(ErrorKind.TOO_LARGE, b"the node has too little disk space for this file")
+            error = Error(
+                ErrorKind.TOO_LARGE,
+                b"the node has too little disk space for this file",
+                limit=ALREADY_LOGGED,
+            )
             remedy = "free some space, run nun-db files purge --unfinished, or move NUN_FILES"
         elif isinstance(cause, _DamagedObject):
             self._counters.file_store_failures += 1

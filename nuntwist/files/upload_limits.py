@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from typing import Final, NoReturn
 
@@ -17,14 +18,20 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import (
     MIN_CHARGE,
     FileRecord,
+    StoredFiles,
     network_of,
 )
-from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.errors import ALREADY_LOGGED, CommandError, ErrorKind, counted
+from nuntwist.files.sweep import DAY_SECONDS, SWEEP_SECONDS
 from nuntwist.files.transfers import FileTransfers
 from nuntwist.files.unfinished import UnfinishedUploads
 
 CHUNK_BYTES: Final = 1 << 20
 """The maximum size of one chunk of an upload."""
+FOLDER_QUOTA: Final = 4 << 30
+"""The default ``file_quota`` in a folder, where the share of the free disk is a second limit."""
+S3_QUOTA: Final = 1 << 30
+"""The default ``file_quota`` in a store without a limit of its own."""
 DISK_SHARES: Final = 4
 """One address may use one of this many shares of the room that others have left on the disk."""
 QUOTAS_PER_NETWORK: Final = 2
@@ -45,7 +52,23 @@ def check_file(rule: KeyRule, size: int, media_type: str) -> None:
         reason = f"{about} allow {', '.join(rule.file.types)}, and not {media_type}"
     else:
         return
-    raise CommandError(rule_error(rule, "write", reason, kind))
+    raise CommandError(rule_error(rule, "write", reason, kind, "file.max_bytes"))
+
+
+def _wait_ms(files: StoredFiles, record: FileRecord, quota: int, room: int | None) -> int | None:
+    """Return the milliseconds until a refused upload fits the daily limits of its address, if
+    nothing else is uploaded. Return None if it never fits them, or if it does already."""
+    charge = max(record.size, MIN_CHARGE)
+    allowed = quota - charge
+    if room is not None:
+        # This solves: allowed + charge <= (room + allowed) / DISK_SHARES.
+        allowed = min(allowed, (room - DISK_SHARES * charge) // (DISK_SHARES - 1))
+    if not 0 <= allowed < files.by_address.get(record.address, 0):
+        return None
+    # A file stops counting at the first sweep after it has become a day old.
+    day_ago = record.created - DAY_SECONDS * 1000
+    excess_until = files.excess_until(record.address, allowed, day_ago, record.created)
+    return excess_until - day_ago + int(SWEEP_SECONDS * 1000)
 
 
 @dataclass(eq=False)
@@ -88,33 +111,41 @@ class UploadQuotas:
         files = database.files
         network = network_of(record.address)
         room = self.files.room()
-        share = rules.file_quota
+        quota = rules.file_quota or (S3_QUOTA if room is None else FOLDER_QUOTA)
+        share = quota
         if room is not None:
-            share = (room + freed + files.by_address.get(record.address, 0)) // DISK_SHARES
+            room += freed
+            share = (room + files.by_address.get(record.address, 0)) // DISK_SHARES
 
         def exceeded() -> tuple[str, str] | None:
             needed = files.by_address.get(record.address, 0) + max(record.size, MIN_CHARGE)
             raise_quota = "raise [auth] file_quota in the rules"
-            if needed > rules.file_quota:
-                return f"address may upload {rules.file_quota:,} bytes a day", raise_quota
+            if needed > quota:
+                return f"address may upload {quota:,} bytes a day", raise_quota
             if needed > share:
                 return f"address may fill 1/{DISK_SHARES} of the free disk a day", "add disk space"
-            limit = QUOTAS_PER_NETWORK * rules.file_quota
+            limit = QUOTAS_PER_NETWORK * quota
             if files.reserved.get(network, 0) + record.size > limit:
                 return f"network may have {limit:,} bytes of unfinished uploads", raise_quota
             return None
 
         self.uploads.cancel_idle(database, lambda: exceeded() is not None, network)
         if (refusal := exceeded()) is not None:
-            reason, alternative = refusal
+            reason, for_crowd = refusal
             remedy = (
-                f"if {record.address} is your proxy, add it to NUN_TRUSTED_PROXIES; otherwise block"
-                f" it, or {alternative}"
+                f"if many people share {record.address}, {for_crowd}; if it is your proxy, add it"
+                " to NUN_TRUSTED_PROXIES"
             )
-            self._refuse(database, rule, f"the visitors of one {reason}", remedy)
+            wait_ms = _wait_ms(files, record, quota, room)
+            self._refuse(database, rule, f"the visitors of one {reason}", remedy, wait_ms)
 
     def _refuse(
-        self, database: StoredDatabase, rule: KeyRule, reason: str, remedy: str
+        self,
+        database: StoredDatabase,
+        rule: KeyRule,
+        reason: str,
+        remedy: str,
+        wait_ms: int | None = None,
     ) -> NoReturn:
         self.counters.quota_refusals += 1
         if self._quota_log.add(self.clock.seconds(), (database.number, reason)):
@@ -124,4 +155,11 @@ class UploadQuotas:
                 reason=reason,
                 remedy=remedy,
             )
-        raise CommandError(rule_error(rule, "write", reason, ErrorKind.TOO_LARGE))
+        details = {}
+        if wait_ms is not None:
+            hours = counted(math.ceil(wait_ms / 3_600_000), "hour")
+            reason += f"; try again later: there will be room within {hours}"
+            details["retry_after_ms"] = wait_ms
+        raise CommandError(
+            rule_error(rule, "write", reason, ErrorKind.TOO_LARGE, ALREADY_LOGGED, **details)
+        )

@@ -33,7 +33,7 @@ def with_counts(database: StoredDatabase, key: bytes, value: bytes) -> bytes:
     """Return a value with its counted fields (counts of other keys, such as votes) computed from
     the local data. :func:`can_count` must be true."""
     rule = _rule_with_counts(database, key)
-    return value if rule is None else value_checks.with_counts(rule, database, key, value)
+    return value if rule is None else value_checks.with_counts(rule, database.key_index, key, value)
 
 
 def can_count(database: StoredDatabase) -> bool:

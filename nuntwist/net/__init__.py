@@ -19,9 +19,11 @@ websocket_frames   reads small frames in bulk, and inflates compressed messages
 http               REST, classic commands in a POST, files for browsers, monitoring
 listeners          opens the ports of a node
 connection_limits  limits on the number, buffer memory and time of all connections
+interfaces         what those limits need from a connection
 buffer_memory      counts the input and output that connections hold
 large_requests     makes a large request wait until there is memory for it
 connection_slots   which connection is refused or closed when there are too many
+busy_response      tells a web page that its WebSocket is refused because the node is full
 timeouts           one timer for many connections; lingering close; TCP keep-alive
 tls                reloading and expiry of certificates; explanations of failed handshakes
 tls_transport      decrypts input in pieces, and charges the time to the client

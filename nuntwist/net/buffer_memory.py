@@ -9,20 +9,26 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
+from nuntwist.net.interfaces import IConnection
 from nuntwist.net.timeouts import unsent_bytes
-from nuntwist.sessions.eviction import VISITOR, Holder, holder_of, victims
+from nuntwist.sessions.eviction import (
+    VISITOR,
+    Holder,
+    ReadProgress,
+    holder_of,
+    is_far_above_share,
+    victims,
+)
 
 COUNTED_BYTES: Final = 16 << 10
 """:class:`BufferMemory` does not count buffers of up to this many bytes."""
-STALL_SECONDS: Final = 8.0
-PROGRESS_BYTES: Final = 4 << 10
-"""A client is *stalled* if it transfers fewer bytes in ``STALL_SECONDS``."""
 
 
 class BufferMemory:
@@ -37,7 +43,7 @@ class BufferMemory:
     ) -> None:
         self.minimum = minimum
         self._closed = closed
-        self._sizes: dict[Any, int] = {}
+        self._sizes: dict[IConnection, int] = {}
         self.total = 0
         self._pool = pool or ClientMemory()
         self._pool.add(self)
@@ -52,11 +58,11 @@ class BufferMemory:
         """The bytes by which these buffers may grow now."""
         return self.limit - self.total
 
-    def connections(self) -> list[Any]:
+    def connections(self) -> list[IConnection]:
         """Return the connections whose buffers are counted."""
         return list(self._sizes)
 
-    def size_of(self, connection: Any) -> int:
+    def size_of(self, connection: IConnection) -> int:
         """Return the bytes that are counted for a connection."""
         return self._sizes.get(connection, 0)
 
@@ -67,7 +73,7 @@ class BufferMemory:
             usage[holder_of_connection(connection).address] += size
         return usage
 
-    def set_size(self, connection: Any, size: int) -> None:
+    def set_size(self, connection: IConnection, size: int) -> None:
         """Record the buffer size of a connection; pass 0 when it has closed."""
         self.total -= self._sizes.pop(connection, 0)
         if size > COUNTED_BYTES:
@@ -82,7 +88,7 @@ class BufferMemory:
             for connection in victims(sizes, self.total, self.limit, holder_of_connection):
                 self.close(connection)
 
-    def close(self, connection: Any) -> None:
+    def close(self, connection: IConnection) -> None:
         """Close a connection to free its buffer, and report that."""
         self._closed(f"{peer_of(connection)}, which held {self.size_of(connection)} bytes")
         self.set_size(connection, 0)
@@ -105,12 +111,12 @@ class OutputMemory(BufferMemory):
         super().__init__(minimum, closed, pool)
         self._seconds = clock.seconds
         self._caches = OrderedDict[Callable[[], None], int]()
-        self._progress: dict[Any, tuple[float, int]] = {}
-        """When each connection was last seen to read, and its unsent bytes at that time."""
+        self._progress: dict[IConnection, ReadProgress] = {}
 
-    def set_size(self, connection: Any, size: int) -> None:
+    def set_size(self, connection: IConnection, size: int) -> None:
         if size > COUNTED_BYTES:
-            self._progress[connection] = self._seconds(), size
+            unsent = partial(unsent_bytes, connection.transport)
+            self._progress[connection] = ReadProgress(unsent, self._seconds())
         else:
             self._progress.pop(connection, None)
         super().set_size(connection, size)
@@ -125,7 +131,7 @@ class OutputMemory(BufferMemory):
         """Stop counting a cache, unless it was dropped already."""
         self.total -= self._caches.pop(drop, 0)
 
-    def admits(self, connection: Any, size: int) -> bool:
+    def admits(self, connection: IConnection, size: int) -> bool:
         """Whether a response of ``size`` bytes may be sent: it fits, or it would displace only an
         address that is far above its share."""
         self._make_room(size)
@@ -133,7 +139,7 @@ class OutputMemory(BufferMemory):
             return True
         rank, address, _ = holder_of_connection(connection)
         usage = self.usage_by_address()
-        return rank > VISITOR or max(usage.values()) > 2 * (usage[address] + size)
+        return rank > VISITOR or is_far_above_share(max(usage.values()), usage[address] + size)
 
     def take_back(self) -> None:
         self._make_room(0)
@@ -151,15 +157,12 @@ class OutputMemory(BufferMemory):
         if needed <= self.room:
             return
         now = self._seconds()
-        for connection, (since, unsent_then) in tuple(self._progress.items()):
-            unsent = unsent_bytes(connection.transport)
-            if abs(unsent_then - unsent) >= PROGRESS_BYTES:
-                self._progress[connection] = now, unsent
-            elif now - since >= STALL_SECONDS and needed > self.room:
+        for connection, progress in tuple(self._progress.items()):
+            if progress.is_stalled(now) and needed > self.room:
                 self.close(connection)
 
 
-def peer_of(connection: Any) -> str:
+def peer_of(connection: IConnection) -> str:
     """Return the client's address. Prefer the session's, as the transport's may be a proxy's."""
     session = getattr(connection, "session", None)
     if session is not None:
@@ -167,7 +170,7 @@ def peer_of(connection: Any) -> str:
     return getattr(connection, "client_address", "") or peer_name(connection.transport)
 
 
-def holder_of_connection(connection: Any) -> Holder:
+def holder_of_connection(connection: IConnection) -> Holder:
     """Return the client to which a connection's buffers are attributed. A connection without a
     session, such as an incomplete HTTP request, counts as a visitor at its address."""
     session = getattr(connection, "session", None)

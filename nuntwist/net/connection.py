@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from twisted.internet.interfaces import IPushProducer
@@ -153,7 +154,7 @@ class ClientConnection:
                 # Count what is already in the transport's buffer towards the memory limit. The
                 # session counts only the output that is produced while it is paused.
                 self._policy.output_memory.set_size(self, unsent_bytes(self.transport))
-            self._set_paused(self.session, True)
+            self._set_paused(self.session, True, partial(unsent_bytes, self.transport))
 
     def resumeProducing(self) -> None:
         if self.session is not None:

@@ -3,10 +3,6 @@
 The TCP, WebSocket and HTTP servers share one :class:`ConnectionPolicy`. It also counts and logs the
 connections that are refused or closed. Any client can cause such messages, so the policy
 logs the first event at once, and later ones as a count once a minute.
-
-Here, a "connection" is the Twisted protocol of a client. Besides ``transport`` it has two methods:
-``abort`` closes it immediately, and ``timed_out`` is called when a handshake or a command takes too
-long. ``timed_out`` returns the client's address to log, or None if there is nothing to report.
 """
 
 from __future__ import annotations
@@ -27,6 +23,7 @@ from nuntwist.base.metrics import Counters
 from nuntwist.net.buffer_memory import BufferMemory, OutputMemory
 from nuntwist.net.connection_slots import ConnectionLimit
 from nuntwist.net.http.heads import MAX_HEAD
+from nuntwist.net.interfaces import IConnection, IHttpConnection, ITimedConnection
 from nuntwist.net.large_requests import LargeRequests
 from nuntwist.net.origins import names_this_machine
 from nuntwist.net.proxy import FORWARDING, TrustedProxies, headers_in
@@ -46,47 +43,51 @@ ADMISSION_SECONDS: Final = 33.0
 """How long a WebSocket upgrade may wait for an overloaded node. Clients give up soon afterwards, so
 a later handshake would be wasted. An earlier refusal would only cause more attempts."""
 OVERLOADED: Final = (b"503 Service Unavailable", b"the node is overloaded: try again later\n")
+_ADD_MEMORY: Final = "add memory; see NUN_TOTAL_MEMORY"
 EVENTS: Final = {
     "overload_refused": (
-        "new clients refused as more arrive than the node can admit (add workers or readers)"
+        "new clients refused as more arrive than the node can admit (raise NUN_WORKERS, or add"
+        " readers)"
     ),
     "refused_connections": (
-        "connections refused as there were too many (NUN_MAX_CONNECTIONS,"
-        " NUN_MAX_CONNECTIONS_PER_ADDRESS, ulimit -n)"
+        "connections refused as there were too many (add memory, or raise NUN_MAX_CONNECTIONS,"
+        " ulimit -n and any NUN_MAX_CONNECTIONS_PER_ADDRESS)"
     ),
     "evicted": (
-        "connections closed to make room for other addresses at the limit of {connections:,} (block"
-        " the address, or raise NUN_MAX_CONNECTIONS and ulimit -n)"
+        "connections closed to make room for other clients at the limit of {connections:,} (raise"
+        " NUN_MAX_CONNECTIONS and ulimit -n)"
+    ),
+    "downloads_refused": (
+        'downloads refused as too many run at once (give images loading="lazy", or raise'
+        " NUN_MAX_CONNECTIONS and any NUN_MAX_CONNECTIONS_PER_ADDRESS)"
     ),
     "slowed": "connections slowed down to {rate:g} commands a second (NUN_COMMAND_RATE)",
     "routes_refused": (
-        "requests to routes refused at a limit (block the address, raise the route's rate, or move"
-        " its slow work to a job)"
+        "requests to routes refused at a limit (raise the route's rate; if requests wait, move slow"
+        " work to a job, or raise NUN_WORKERS)"
     ),
     "transfers_refused": (
-        "uploads and downloads refused as too many wait for the file store (block the address, or"
-        " check the speed of NUN_FILES)"
+        "uploads and downloads refused as too many wait for the file store (check the speed of"
+        " NUN_FILES)"
     ),
     "accounts_failed": (
-        "requests that got no response from the accounts server (check that it runs, or block the"
-        " address)"
+        "requests that got no response from the accounts server (check that it runs; if requests"
+        " wait, run more instances)"
     ),
+    "oversized": "requests refused as they are too large",
     "misdirected": "requests refused as no route accepts them (check the sender's URL and method)",
     "posts_cut_short": (
         "POST requests cut short as they sent many commands without a login (check the client's"
-        " token, or block the address)"
+        " token)"
     ),
     "requests_refused": (
-        "large requests or responses refused as the memory for clients is full (block the address,"
-        " or add memory)"
+        f"large requests or responses refused as the memory for clients is full ({_ADD_MEMORY})"
     ),
     "unfinished_closed": (
-        "connections closed as unfinished commands had filled their memory (block the address, or"
-        " add memory)"
+        f"connections closed as unfinished commands had filled their memory ({_ADD_MEMORY})"
     ),
     "unread_closed": (
-        "connections closed as unread responses had filled their memory (block the address, or add"
-        " memory)"
+        f"connections closed as unread responses had filled their memory ({_ADD_MEMORY})"
     ),
     "late_handshakes": "connections closed as their handshake took over {handshake:g} s",
     "late_commands": "connections closed as a command was incomplete after {command:g} s",
@@ -98,7 +99,8 @@ EVENTS: Final = {
     "failed_downloads": "files of the public directory that could not be sent (NUN_PUBLIC_DIR)",
     "failed_handshakes": "failed TLS handshakes",
 }
-"""The message that is logged for each event, by the name of the event's counter."""
+"""The message that is logged for each event, by the name of the event's counter. None advises
+blocking the address, which may be that of a crowd or of the operator's own proxy."""
 
 _logger = Logger()
 
@@ -268,7 +270,9 @@ class ConnectionPolicy:
         forwarded = headers_in(request[:MAX_HEAD].partition(b"\r\n\r\n")[0], b"x-forwarded-for")
         return self.trusted.client_behind(host, forwarded) or peer_name(transport)
 
-    def track_input(self, connection: Any, size: int, is_new: bool, waiting: int = 0) -> bool:
+    def track_input(
+        self, connection: IConnection, size: int, is_new: bool, waiting: int = 0
+    ) -> bool:
         """Apply the command timeout and the memory limit to a partly received command.
 
         :param size: the buffered bytes of the incomplete command; 0 if there is none.
@@ -285,7 +289,7 @@ class ConnectionPolicy:
         self.input_memory.set_size(connection, size + waiting)
         return size > 0
 
-    def close_if_quiet(self, connection: Any) -> bool:
+    def close_if_quiet(self, connection: IHttpConnection) -> bool:
         """Close an HTTP connection that has no request, unless its transport still has input or
         output. Return whether it was closed. Its client loses nothing, so nothing is logged."""
         transport = connection.transport
@@ -299,14 +303,13 @@ class ConnectionPolicy:
         below_tls(transport).loseConnection()
         return True
 
-    def connection_lost(self, connection: Any, reason: Failure, port: str) -> None:
+    def connection_lost(self, connection: IConnection, reason: Failure, port: str) -> None:
         """Release a closed connection's timeouts and memory, and report a failed TLS handshake.
 
         :param reason: the argument of its ``connectionLost``.
         :param port: the kind of the port: TCP, WebSocket or HTTP.
         """
         self.forget(connection)
-        self.downloads.cancel(connection)
         self.output_memory.set_size(connection, 0)
         self.closing.gone(connection.transport)
         failed = failed_tls(connection.transport, reason)
@@ -315,10 +318,11 @@ class ConnectionPolicy:
             event = "nodes_refused" if is_certificate else "failed_handshakes"
             self.report(event, f"{peer_name(connection.transport)} ({port})", why)
 
-    def forget(self, connection: Any) -> None:
+    def forget(self, connection: IConnection) -> None:
         """Cancel the timeouts of a connection from which no more input is expected."""
         for timeout in (self.handshakes, self.admissions, self.commands, self.pings, self.pongs):
             timeout.cancel(connection)
+        self.downloads.cancel(connection)
         self.large_requests.forget(connection)
         self.input_memory.set_size(connection, 0)
 
@@ -330,25 +334,25 @@ class ConnectionPolicy:
         self.downloads.stop()
         self.large_requests.stop()
 
-    def end_download(self, connection: Any) -> bool:
+    def end_download(self, connection: IConnection) -> bool:
         """Close the connection of a paused download, and return True. Nothing is logged, because
         this is how a paused video ends: its player requests the rest later."""
         self._counters.paused_downloads_closed += 1
         connection.abort("the client does not read")
         return True
 
-    def _turn_away(self, connection: Any) -> None:
+    def _turn_away(self, connection: IHttpConnection) -> None:
         self.report("overload_refused", peer_name(connection.transport))
         connection.refuse(*OVERLOADED)
 
-    def _late_handshake(self, connection: Any) -> None:
+    def _late_handshake(self, connection: ITimedConnection) -> None:
         if has_unread_input(connection.transport):
             # The client has sent data that the busy node has not read yet, so allow more time.
             self.handshakes.start(connection)
         else:
             self._late("late_handshakes", connection)
 
-    def _late(self, event: str, connection: Any) -> None:
+    def _late(self, event: str, connection: ITimedConnection) -> None:
         address = connection.timed_out()
         if address is not None:
             self.report(event, address)

@@ -8,6 +8,10 @@ If none is idle, the new connection *evicts* a connection of the address that ha
 provided that its own address has fewer. Connections of back ends, the admin and other nodes are
 *protected*: they are never closed to make room, and do not count in that comparison.
 
+A *download* also needs a slot of a second, smaller pool, which is shared by the same rules. So
+downloads always leave room for pages and WebSockets. An address loses its downloads before any
+other connection.
+
 A few *spare* slots exist beyond the limit, and are shared by the same rule. They serve monitoring,
 other nodes, and connections that cannot be classified before their first bytes arrive: a connection
 to the TCP port may come from a node, and a trusted proxy has not reported its client's address yet.
@@ -40,6 +44,15 @@ FEW_CONNECTIONS: Final = 8
 their ``GRACE_SECONDS``, so that a flood cannot close them between two consecutive requests."""
 MAX_IDLE_CHECKS: Final = 64
 """How many connections of one queue are examined to find one that can be closed."""
+DOWNLOAD_PERCENT: Final = 75
+"""The part of a connection limit that downloads may use."""
+CROWDED_PERCENT: Final = 94
+"""While so many connections are busy, the address that has the most gets only a few downloads."""
+
+
+def download_allowance(connections: int) -> int:
+    """Return how many of so many connections may be downloads."""
+    return math.ceil(connections * DOWNLOAD_PERCENT / 100)
 
 
 class IdleState(NamedTuple):
@@ -77,6 +90,7 @@ class Slot:
         evicted.
     :ivar transport: the socket's transport, below any TLS.
     :ivar idle: None unless this is an HTTP connection that waits for a request.
+    :ivar download: the connection's slot in the pool of downloads, while it sends a file.
     """
 
     address: str
@@ -86,6 +100,7 @@ class Slot:
     pool: _Pool | None = None
     transport: Any = None
     idle: IdleState | None = None
+    download: Slot | None = None
 
     def set_idle(self, idle: IdleState | None) -> None:
         """Offer the slot to new connections, or withdraw the offer with None."""
@@ -93,6 +108,8 @@ class Slot:
             self.pool.dequeue_idle(self)
             self.idle = idle
             self.pool.enqueue_idle(self)
+        if self.download is not None:
+            self.download.set_idle(idle)
 
     def attach(self, transport: Any) -> None:
         """Set the transport to abort if this connection is closed to make room for another."""
@@ -151,6 +168,11 @@ class _Pool:
     @property
     def room(self) -> float:
         return max(0, self._capacity - self.count) if self._capacity else math.inf
+
+    @property
+    def is_crowded(self) -> bool:
+        idle = sum(len(self._idle.get((None, was_used), ())) for was_used in (False, True))
+        return 0 < self._capacity * CROWDED_PERCENT < 100 * (self.count - idle)
 
     def add(self, slot: Slot) -> None:
         slot.pool = self
@@ -233,6 +255,10 @@ class _Pool:
         )
         return next(iter(self._evictable[address, rank]))
 
+    def newest_visitor(self, address: str) -> Slot | None:
+        """Return the slot of rank ``VISITOR`` that an address has taken last."""
+        return next(reversed(self._evictable.get((address, SlotPriority.VISITOR), ())), None)
+
     def _weight(self, address: str) -> int:
         """Return an address's priority for eviction: twice the number of its evictable slots, plus
         1 if any of them has no login."""
@@ -283,6 +309,7 @@ class ConnectionLimit:
         self._trusted = trusted
         self._regular = _Pool(total)
         self._spare = _Pool(SPARE)
+        self._downloads = _Pool(download_allowance(total))
         self.evictions = 0
 
     @property
@@ -294,6 +321,11 @@ class ConnectionLimit:
     def room(self) -> float:
         """How many more connections fit without an eviction; infinite if there is no limit."""
         return self._regular.room
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether nearly all connections are in use, and not idle."""
+        return self._regular.is_crowded
 
     def add(self, host: str | None, *, may_stay_spare: bool = False) -> Slot | None:
         """Return a slot for a new connection, or None if the connection is refused.
@@ -320,6 +352,28 @@ class ConnectionLimit:
             slot.pool.remove(slot)
         slot.transport = None
         slot.idle = None
+        self.end_download(slot)
+
+    def begin_download(self, slot: Slot) -> bool:
+        """Count a connection as a download until :meth:`end_download`; False if it is refused."""
+        regular = self._regular
+        held = self._downloads.held_by(slot.address)
+        is_over = slot.is_limited and 0 < download_allowance(self._per_address) <= held
+        is_heaviest = regular.victim(regular.held_by(slot.address)) is None
+        is_crowding = regular.is_crowded and is_heaviest and held >= FEW_CONNECTIONS
+        download = Slot(slot.address, rank=SlotPriority.VISITOR, transport=slot.transport)
+        may_add = not (is_over or is_crowding) or self._close_idle(self._downloads, slot.address)
+        if may_add and self._take(self._downloads, download, held=held):
+            slot.download = download
+            return True
+        self._report("downloads_refused", f"{slot.address}, which had {held}")
+        return False
+
+    def end_download(self, slot: Slot) -> None:
+        """Stop counting a connection as a download. Further calls do nothing."""
+        if slot.download is not None:
+            self.remove(slot.download)
+            slot.download = None
 
     def is_spare(self, transport: Any) -> bool:
         """Whether a connection uses one of the spare slots beyond the connection limit."""
@@ -356,13 +410,16 @@ class ConnectionLimit:
         pool.add(slot)
         return False
 
-    def return_to_proxy(self, transport: Any) -> None:
-        """Count a connection against its proxy's address again after a request, because the proxy
-        may send the next request for a different client."""
-        slot = slot_of(transport)
-        if slot is not None and (pool := slot.pool) is not None:
+    def reassign(self, slot: Slot, peer: str) -> None:
+        """Count a proxy's connection for the client whose request has begun to arrive, or for the
+        proxy again after the response. No limit is checked before :meth:`admit`."""
+        # Spare slots stay with the proxy, so that the oldest one is evicted and not an unread one.
+        # A back end at the proxy's own address keeps its rank.
+        pool = self._regular
+        if slot.pool is pool and address_of(peer) != slot.address:
             pool.remove(slot)
-            self._set_host(slot, getattr(transport.getPeer(), "host", None))
+            self._set_host(slot, peer)
+            slot.is_limited = False
             pool.add(slot)
 
     def _set_host(self, slot: Slot, host: str | None) -> None:
@@ -398,17 +455,33 @@ class ConnectionLimit:
     def _take(self, pool: _Pool, slot: Slot, *, held: int) -> bool:
         """Add a slot to a pool, with an eviction if necessary; return False if there is no room."""
         if not self._find_room(pool, slot):
-            victim = pool.victim(held)
+            victim = self._choose_victim(pool, slot.address, held)
             if victim is None:
                 return False
             self._report("evicted", f"{victim.address}, which had {pool.held_by(victim.address)}")
             pool.remove(victim)
+            self.end_download(victim)
             self.evictions += 1
             # Abort, because after a graceful close the client could keep the file descriptor in
             # use.
             victim.transport.abortConnection()
         pool.add(slot)
         return True
+
+    def _choose_victim(self, pool: _Pool, address: str, held: int) -> Slot | None:
+        victim = pool.victim(held)
+        if pool is self._spare:
+            return victim
+        if pool is self._downloads:
+            # The newest download has the least to lose.
+            return pool.newest_visitor(victim.address) if victim else None
+        # If no other address has to give way, one of the newcomer's own many downloads does.
+        if victim is None and self._downloads.held_by(address) <= FEW_CONNECTIONS:
+            return None
+        download = self._downloads.newest_visitor(victim.address if victim else address)
+        slot = slot_of(download.transport) if download else None
+        is_evictable = slot and slot.pool is pool and slot.rank is not SlotPriority.PROTECTED
+        return slot if is_evictable else victim
 
     def _refuse(self, slot: Slot) -> None:
         self._report("refused_connections", f"{slot.address}, with {self._regular.count} connected")

@@ -19,18 +19,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from nuntwist.base.clock import IClock
-from nuntwist.net.buffer_memory import (
-    PROGRESS_BYTES,
-    STALL_SECONDS,
-    BufferMemory,
-    holder_of_connection,
-    peer_of,
-)
+from nuntwist.net.buffer_memory import BufferMemory, holder_of_connection, peer_of
+from nuntwist.net.interfaces import IConnection, IRequestReader
 from nuntwist.net.timeouts import ConnectionTimeout, has_unread_input
-from nuntwist.sessions.eviction import VISITOR
+from nuntwist.sessions.eviction import PROGRESS_BYTES, STALL_SECONDS, VISITOR, is_far_above_share
 
 LARGE_BYTES: Final = 64 << 10
 """The size above which a request is large. Each time that so many more bytes of it have arrived,
@@ -60,7 +55,7 @@ class _LargeRequest:
     :ivar may_wait: False for a back end or the admin.
     """
 
-    connection: Any
+    connection: IRequestReader
     address: str
     may_wait: bool
     since: float
@@ -73,9 +68,6 @@ class _LargeRequest:
 
 class LargeRequests:
     """The large requests that have begun to arrive.
-
-    A connection has two methods for this class. ``wait_for_memory(is_waiting)`` pauses or resumes
-    its reading, and ``refuse_request()`` sends ``NO_ROOM`` and closes it.
 
     :param memory: counts the input of all connections.
     :param timeout: the timeout of incomplete requests.
@@ -93,13 +85,13 @@ class LargeRequests:
         self._timeout = timeout
         self._seconds = clock.seconds
         self._report = report
-        self._reading: dict[Any, _LargeRequest] = {}
-        self._waiting: dict[Any, _LargeRequest] = {}
+        self._reading: dict[IConnection, _LargeRequest] = {}
+        self._waiting: dict[IConnection, _LargeRequest] = {}
         self._reserved = 0
         self._make_room_at = 0.0
         self._checks = ConnectionTimeout(CHECK_SECONDS, clock, lambda _: self._check())
 
-    def track(self, connection: Any, received: int, announced: int, limit: int) -> None:
+    def track(self, connection: IRequestReader, received: int, announced: int, limit: int) -> None:
         """Record the progress of a connection's request, and make it wait if there is no room.
 
         :param announced: the bytes that the request is known to have at least.
@@ -132,12 +124,12 @@ class LargeRequests:
         if self not in self._checks:
             self._checks.start(self)
 
-    def forget(self, connection: Any) -> None:
+    def forget(self, connection: IConnection) -> None:
         """Forget a connection's request, which is complete or has failed."""
         if (request := self._reading.pop(connection, None)) is not None:
             self._reserve(request, 0)
-        elif self._waiting.pop(connection, None) is not None:
-            connection.wait_for_memory(False)
+        elif (request := self._waiting.pop(connection, None)) is not None:
+            request.connection.wait_for_memory(False)
 
     def stop(self) -> None:
         """Cancel the timer."""
@@ -253,22 +245,21 @@ class LargeRequests:
                 self._refuse(request)
 
     def _enforce_fair_share(self, waiting: _LargeRequest) -> None:
-        """End the newest requests of addresses that even then use more than twice as much as the
-        address of a waiting request needs."""
+        """End the newest requests of addresses that even then are far above their share."""
         usage = self._usage_by_address()
-        threshold = 2 * (usage[waiting.address] + waiting.missing)
+        needed = usage[waiting.address] + waiting.missing
         for request in reversed([*self._reading.values(), *self._waiting.values()]):
             if self._fits(waiting, is_first_of_address=True):
                 return
             size = request.received + request.reserved
             is_worthwhile = request.may_wait and size > 2 * LARGE_BYTES
-            if is_worthwhile and usage[request.address] - size > threshold:
+            if is_worthwhile and is_far_above_share(usage[request.address] - size, needed):
                 usage[request.address] -= size
                 self._refuse(request, "unfinished_closed")
-        self._close_other_buffers(waiting, threshold)
+        self._close_other_buffers(waiting, needed)
 
-    def _close_other_buffers(self, waiting: _LargeRequest, threshold: int) -> None:
-        """Close connections of addresses that hold over ``threshold`` bytes outside the queue, as
+    def _close_other_buffers(self, waiting: _LargeRequest, needed: int) -> None:
+        """Close connections of addresses that hold far over ``needed`` bytes outside the queue, as
         in many small requests, until the missing bytes of a waiting request are free."""
         usage = Counter[str]()
         for connection in self._memory.connections():
@@ -277,7 +268,7 @@ class LargeRequests:
             rank, address, _ = holder_of_connection(connection)
             if rank != VISITOR or connection in self._waiting:
                 continue
-            if usage[address] > threshold:
+            if is_far_above_share(usage[address], needed):
                 self.forget(connection)
                 self._memory.close(connection)
             else:

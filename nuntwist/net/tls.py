@@ -93,7 +93,7 @@ def failed_tls(transport: Any, reason: Failure) -> tuple[str, bool] | None:
     """
     if not isinstance(transport, TLSMemoryBIOProtocol) or not reason.check(SSL.Error):
         return None
-    connection: Any = transport.getHandle()
+    connection: SSL.Connection = transport.getHandle()
     if connection is None or connection.get_peer_finished() is not None:
         return None
     output = error_text(reason)
@@ -116,7 +116,7 @@ def error_text(reason: Failure) -> str:
     return reason.getErrorMessage()
 
 
-def select_protocol(connection: Any, offered: Sequence[bytes]) -> Any:
+def select_protocol(connection: SSL.Connection, offered: Sequence[bytes]) -> Any:
     """Choose one of the protocols that a client offers in its handshake (ALPN).
 
     :return: HTTP/1.1, which WebSocket needs too, if it is offered. Otherwise the handshake

@@ -27,9 +27,11 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import peer_name
+from nuntwist.net.buffer_memory import peer_of
+from nuntwist.net.busy_response import busy_response
 from nuntwist.net.connection import ClientConnection, is_over_rate
-from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.heads import HEAD_TOO_LARGE, MAX_HEAD, has_too_many_parts
+from nuntwist.net.connection_limits import OVERLOADED, ConnectionPolicy
+from nuntwist.net.http.heads import FIXED_HEAD_LIMIT, HEAD_TOO_LARGE, MAX_HEAD, has_too_many_parts
 from nuntwist.net.http.responses import plain_response
 from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, Origins, sent_origin
 from nuntwist.net.proxy import headers_in
@@ -37,6 +39,7 @@ from nuntwist.net.timeouts import abort_if_abandoned, has_unread_input, set_sock
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.net.websocket_frames import (
     INVALID_PAYLOAD,
+    TOO_BIG,
     InflatingProtocol,
     read_deflated_frames,
     read_small_frames,
@@ -151,17 +154,32 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         end = (self.data[-3:] + data).find(b"\r\n\r\n")
         size = len(data) if end < 0 else end + 4 - min(begun, 3)
         if begun + size > MAX_HEAD:
-            self.refuse(*HEAD_TOO_LARGE)
+            self._refuse_large_head()
             return b""
         self._dataReceived(data[:size])
         return b"" if self.session is None else data[size:]
 
+    def _refuse_large_head(self) -> None:
+        self._policy.report("oversized", peer_of(self), FIXED_HEAD_LIMIT)
+        self.refuse(*HEAD_TOO_LARGE)
+
     def refuse(self, status: bytes, text: bytes) -> None:
         """Reject a handshake, and close the connection. Further input is ignored."""
+        for_page = busy_response(self._pending) if (status, text) == OVERLOADED else None
+        self._send_refusal(for_page or plain_response(status, text))
+
+    def failHandshake(self, reason: str, code: int = 400, responseHeaders: Any = None) -> None:
+        """Reject a handshake that Autobahn has parsed. A web page learns of a connection limit."""
+        if code == 429 and (for_page := busy_response(self.http_request_data, bool(self._origin))):
+            self._send_refusal(for_page)
+        else:
+            super().failHandshake(reason, code, responseHeaders)
+
+    def _send_refusal(self, response: bytes) -> None:
         self._is_refused = True
         self._pending = b""
         self._policy.forget(self)
-        self.transport.write(plain_response(status, text))
+        self.transport.write(response)
         self._policy.closing.close(self.transport)
 
     def processHandshake(self) -> None:
@@ -169,7 +187,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         Autobahn parses it, because Autobahn rejects values that some clients send."""
         head, end, rest = self.data.partition(b"\r\n\r\n")
         if end and has_too_many_parts(head):
-            self.refuse(*HEAD_TOO_LARGE)
+            self._refuse_large_head()
             return
         if end:
             self._origin = sent_origin(headers_in(head, *ORIGIN_HEADERS))
@@ -464,6 +482,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
     ) -> None:
         """End the session and send a close frame; no data may follow that frame."""
         self._end_session()
+        if code == TOO_BIG and not isReply:
+            self._policy.report("oversized", peer_of(self), "raise NUN_MAX_LINE")
         super().sendCloseFrame(code, reasonUtf8, isReply)
         self._policy.closing.watch(self.transport)
 

@@ -28,7 +28,14 @@ from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SIGNED, SIGNING_KEYS, StoredDatabase
-from nuntwist.errors import NOT_CAUGHT_UP, RULES_CHANGED, CommandError, Error, ErrorKind
+from nuntwist.errors import (
+    ALREADY_LOGGED,
+    NOT_CAUGHT_UP,
+    RULES_CHANGED,
+    CommandError,
+    Error,
+    ErrorKind,
+)
 from nuntwist.operations.common import named, refuse_if_dropped, selected
 from nuntwist.operations.presence import Presence
 from nuntwist.operations.visitors import NO_MORE_VISITORS, Visitors
@@ -219,7 +226,7 @@ class Logins:
 
         def attempt(_: None) -> Deferred[Any]:
             if wait is None:
-                raise CommandError(TOO_MANY_FAILURES, ErrorKind.RATE_LIMITED)
+                raise CommandError(TOO_MANY_FAILURES, ErrorKind.RATE_LIMITED, limit=ALREADY_LOGGED)
             if wait:
                 self.batches.commit()
             return maybeDeferred(login, session, *sent[1:]).addBoth(remember)
@@ -489,7 +496,7 @@ class Logins:
             _logger.warn(
                 "logins are refused because too many tokens wait to be checked ({count} since the"
                 " start): many clients log in for the first time, or tokens are being guessed; see"
-                " the addresses of wrong credentials in the server log, and block them",
+                " the addresses of wrong credentials in the server log. This limit is fixed",
                 count=self.counters.refused_logins,
             )
         return reason

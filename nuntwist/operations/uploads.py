@@ -143,7 +143,7 @@ class FileOperations:
             _, wait = lack
             reason = f'the rate for "{rule.template.text}" is {rule.rate.text}'
             kind = ErrorKind.RATE_LIMITED
-            raise CommandError(rule_error(rule, "write", reason, kind, retry_after_ms=wait))
+            raise CommandError(rule_error(rule, "write", reason, kind, "rate", retry_after_ms=wait))
 
     def _charge_memory(
         self, author: Author, database: StoredDatabase, rules: Rules, record: FileRecord

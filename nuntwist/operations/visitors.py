@@ -91,7 +91,10 @@ class Visitors:
             if lack := self.buckets.spend({("anonymous", address): (rules.anonymous, 1)}):
                 reason = f"an address may have {rules.anonymous.text} new anonymous users"
                 kind = ErrorKind.RATE_LIMITED
-                raise CommandError(rule_error(None, "login", reason, kind, retry_after_ms=lack[1]))
+                limit = "[auth] anonymous"
+                raise CommandError(
+                    rule_error(None, "login", reason, kind, limit, retry_after_ms=lack[1])
+                )
         user = user_ids.anonymous_user(secret)
         self.access.select(session, database, Principal(user, rules=rules.digest))
         return expected.decode()

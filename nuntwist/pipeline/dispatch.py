@@ -75,7 +75,7 @@ class Dispatcher:
         self._idempotency = idempotency
         self._counters = counters
         text = b"command too long: the limit is %d bytes" % longest
-        self._too_long = Error(ErrorKind.TOO_LARGE, text)
+        self._too_long = Error(ErrorKind.TOO_LARGE, text, limit="NUN_MAX_LINE")
 
     def parse(self, session: Session, item: bytes | Call) -> Call:
         """Parse a line or a message in the dialect of a session; a ``Call`` is returned

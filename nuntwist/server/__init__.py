@@ -29,6 +29,7 @@ In reading order:
 - ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd, to
   ``nun-db dev`` or to a pytest fixture.
 - ``deleted_files`` detects that files of the data directory were deleted.
+- ``memory_warning`` logs that the data is close to its memory limit.
 - ``slow_steps`` logs what was running when the reactor was blocked.
 - ``workers/`` lets a node use several cores.
 - ``app_process/`` runs an application's jobs and routes in a process of their own.

@@ -38,6 +38,18 @@ def accept_torn_write(
     return True
 
 
+def accept_loss(identity: NodeIdentity) -> bool:
+    """Return whether the node can get flushed entries that its log has lost from its replica set.
+    A member then records that its log is incomplete.
+
+    :raise OSError: if that cannot be recorded.
+    """
+    hard_state = identity.hard_state
+    if hard_state.formed:
+        identity.save(incomplete=True)
+    return bool(hard_state.formed or hard_state.shared or hard_state.reader)
+
+
 def load_data(node: Node, files: DiskFiles, directory: str, logger: Logger) -> None:
     """Load the snapshots and replay the log.
 

@@ -111,7 +111,7 @@ class Deployment:
             record = replace(record, is_unfinished=True, replaced=current)
         self._save(record)
         if database is None:
-            database = self._create_database()
+            database = create_database(self._node, self._name)
         self._node.rules.store(database, self._text, rules)
         _logger.info("stored the rules of {file}", file=str(self._rules_file))
 
@@ -122,15 +122,6 @@ class Deployment:
         else:
             self._node.rules.store(database, text, parser.parse(text, is_stored=True))
         _logger.warn("the last deployment did not start, so the rules from before it apply again")
-
-    def _create_database(self) -> StoredDatabase:
-        name = self._name.encode()
-        if name.startswith(b"$") or b"|" in name or name.split() != [name]:
-            raise CommandError(b"invalid database name: " + name)
-        token_hash = self._node.secrets.hash_of_unknown_secret()
-        self._node.state.decide(CREATE_DATABASE, None, name, b"none " + token_hash)
-        _logger.info("created the database {name}", name=self._name)
-        return self._node.catalogue.by_name[name]
 
     def finish(self) -> None:
         """Record that the start has succeeded, and report stored values that do not fit new rules.
@@ -159,6 +150,20 @@ class Deployment:
             return
         replace_durably(self._files, RECORD_NAME, json.dumps(asdict(record)).encode())
         self._record = record
+
+
+def create_database(node: Node, name: str) -> StoredDatabase:
+    """Create an application's database on a primary, with a token that nobody knows.
+
+    :raise CommandError: if the name is invalid, or the node accepts no writes.
+    """
+    encoded = name.encode()
+    if encoded.startswith(b"$") or b"|" in encoded or encoded.split() != [encoded]:
+        raise CommandError(b"invalid database name: " + encoded)
+    token_hash = node.secrets.hash_of_unknown_secret()
+    node.state.decide(CREATE_DATABASE, None, encoded, b"none " + token_hash)
+    _logger.info("created the database {name}", name=name)
+    return node.catalogue.by_name[encoded]
 
 
 def forget_lost_rules(catalogue: Catalogue, files: Files) -> None:

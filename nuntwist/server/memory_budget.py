@@ -6,6 +6,9 @@ proportion below it. An eighth is kept for snapshots, socket buffers and the fra
 heap. The data gets the rest, up to a half. Clients borrow some of the room that data and indexes do
 not use (:mod:`nuntwist.base.client_memory`).
 
+Caddy needs far more for a connection than the node does. If it shares the machine, its room for the
+default number of connections is subtracted from the free memory too.
+
 An explicit setting replaces only the limits that follow from it, so the sum may then not fit.
 """
 
@@ -24,6 +27,7 @@ from twisted.logger import Logger
 from nuntwist.base.client_memory import LOAN_DIVISOR
 from nuntwist.base.limits import Limits
 from nuntwist.config import NodeConfig
+from nuntwist.net.connection_slots import download_allowance
 from nuntwist.settings import GIB, KIB, MIB
 
 PROCESS_MEMORY: Final = 100 * MIB
@@ -33,7 +37,16 @@ MINIMUM_POOLS: Final = 24 * MIB
 APP_PROCESS_MEMORY: Final = 128 * MIB
 """The most that is left for an application process, which suffices for several large SDKs."""
 ACCOUNTS_MEMORY: Final = 56 * MIB
-"""The resident memory of the accounts server."""
+"""The memory of an accounts server that issues tokens, without the files that it has mapped."""
+ACCOUNTS_BURST: Final = 14 * MIB
+"""What a burst of sign-ins adds to that, on SQLite or PostgreSQL. It comes out of the eighth that
+is kept, so that it lowers no limit."""
+BURST_FITS_FROM: Final = 100 * MIB
+"""The free memory from which a burst is counted. With less, it fits only if a pool is not full."""
+CADDY_MEMORY: Final = 20 * MIB
+"""The memory of Caddy without clients."""
+CADDY_CONNECTION_MEMORY: Final = 256 * KIB
+"""What Caddy needs for a browser that has a WebSocket and an HTTP/2 connection."""
 PROCESS_RESERVATIONS = {resource.RLIMIT_DATA: 150 << 20, resource.RLIMIT_AS: 750 << 20}
 """The bytes of RLIMIT_DATA and RLIMIT_AS that a node uses before it stores any data. Both limits
 also count the unused part of each thread's stack (8 MiB). RLIMIT_AS also counts the shared
@@ -77,6 +90,8 @@ class MemoryBudget:
     :ivar queue: the writes that wait for the disk, the primary or an engine.
     :ivar resume_cache: the recent changes that are cached for clients that reconnect.
     :ivar rate_buckets: the number of token buckets in each table of rate limits.
+    :ivar other_programs: what Caddy and the accounts server may need of the free memory; negative
+        if they leave some of their own room unused.
     """
 
     total: int
@@ -89,6 +104,7 @@ class MemoryBudget:
     queue: int
     resume_cache: int
     rate_buckets: int
+    other_programs: int
 
     @property
     def is_tight(self) -> bool:
@@ -112,7 +128,7 @@ class MemoryBudget:
         """How much memory would be lacking if all pools were full at once; 0 if they fit."""
         clients = self.connections * CONNECTION_MEMORY + 2 * self.sessions + 2 * self.buffers
         caches = self.resume_cache + self.rate_buckets * BUCKET_MEMORY
-        needed = self.data + self.indexes + clients + self.queue + caches
+        needed = self.data + self.indexes + clients + self.queue + caches + self.other_programs
         return max(0, needed - MINIMUM_POOLS - self.free)
 
     @property
@@ -129,7 +145,7 @@ class MemoryBudget:
         _logger.info(
             "memory budget of {total} MiB (NUN_TOTAL_MEMORY): data {data}, indexes {indexes} MiB,"
             " watches {sessions} MiB, output {output} MiB, input {buffers} MiB,"
-            " {connections} connections",
+            " {connections} connections, of which {downloads} may be downloads",
             total=self.total // MIB,
             data=f"{self.data // MIB} MiB" if self.data else "unlimited",
             indexes=self.indexes // MIB,
@@ -137,6 +153,7 @@ class MemoryBudget:
             output=(self.sessions + self.buffers) // MIB,
             buffers=self.buffers // MIB,
             connections=self.connections,
+            downloads=download_allowance(self.connections),
         )
         if self.excess >= MIB:
             _logger.warn(
@@ -156,7 +173,12 @@ def memory_budget(
     :param has_app_process: whether to leave room for an application process beside each process.
     """
     total = (config.total_memory or _machine_memory(root)) // config.workers
-    free = _free_memory(config, total, has_app_process)
+    programs = config.reserve_memory_for.split(",")
+    # A node forwards to the accounts server where both run in one container.
+    has_accounts = config.accounts_proxy == "on" or "accounts" in programs
+    free = total - _empty_processes(total, has_app_process, has_accounts)
+    caddy_room = _caddy_room(free) if "caddy" in programs else 0
+    free = _within_resource_limits(free - caddy_room)
     usable = max(free, MIN_MEMORY)
 
     def scaled(full_size: int) -> int:
@@ -173,6 +195,9 @@ def memory_budget(
         scaled(_FULL.output_total // 4),
         8 * config.max_line,
     )
+    other_programs = ACCOUNTS_BURST if has_accounts and free >= BURST_FITS_FROM else 0
+    if caddy_room:
+        other_programs += CADDY_MEMORY + connections * CADDY_CONNECTION_MEMORY - caddy_room
     return MemoryBudget(
         total=total,
         free=free,
@@ -185,16 +210,28 @@ def memory_budget(
         queue=max(scaled(_FULL.queued_writes), config.max_body),
         resume_cache=scaled(_FULL.resume_cache),
         rate_buckets=max(scaled(_FULL.rate_buckets), MIN_BUCKETS),
+        other_programs=other_programs,
     )
 
 
-def _free_memory(config: NodeConfig, total: int, has_app_process: bool) -> int:
-    free = total - PROCESS_MEMORY
+def _empty_processes(total: int, has_app_process: bool, has_accounts: bool) -> int:
+    memory = PROCESS_MEMORY
     if has_app_process:
-        free -= min(APP_PROCESS_MEMORY, total // 8)
-    # A node forwards to the accounts server where both run in one container.
-    if config.accounts_proxy == "on":
-        free -= ACCOUNTS_MEMORY
+        memory += min(APP_PROCESS_MEMORY, total // 8)
+    if has_accounts:
+        memory += ACCOUNTS_MEMORY
+    return memory
+
+
+def _caddy_room(shared: int) -> int:
+    """Return Caddy's part of the memory that it shares with the node, so that both parts suffice
+    for the same number of connections."""
+    per_connection = FULL_SIZE_FROM // FULL_CONNECTIONS + CADDY_CONNECTION_MEMORY
+    connections = max(0, shared - CADDY_MEMORY) // per_connection
+    return CADDY_MEMORY + min(connections, FULL_CONNECTIONS) * CADDY_CONNECTION_MEMORY
+
+
+def _within_resource_limits(free: int) -> int:
     # A resource limit applies to each process separately, so workers do not share it.
     for kind, reserved in PROCESS_RESERVATIONS.items():
         soft = resource.getrlimit(kind)[0]

@@ -518,7 +518,8 @@ class Node:
         apps = filter(IApplication.providedBy, self.plugins)
         self.functions = Functions(apps, reads, self.writer, self.plugin_calls)
         self.registry.add(
-            self.functions, Queries(self.functions, reads, watches, self.plugin_calls)
+            self.functions,
+            Queries(self.functions, reads, watches, self.plugin_calls, self.refusals),
         )
         commands = PluginCommands(
             self.registry, reads, self.writer, self.plugin_calls, self.functions.apps
@@ -593,14 +594,8 @@ class Node:
         if memory.room < 0:
             self._logger.warn(
                 "the data needs about {used} bytes of memory, but the limit is {limit}, so writes"
-                " that add data are refused; remove keys, or raise NUN_MAX_MEMORY (0 for no limit)",
-                used=memory.used,
-                limit=memory.limit,
-            )
-        elif memory.room < memory.reserved:
-            self._logger.warn(
-                "the data needs about {used} bytes of memory, which is close to the limit of"
-                " {limit}, so visitors cannot add data; remove keys, or raise NUN_MAX_MEMORY",
+                " that add data are refused; remove keys, or raise NUN_MAX_MEMORY (0 for no limit)."
+                " Until then, a backup of this data may be too large to restore here",
                 used=memory.used,
                 limit=memory.limit,
             )

@@ -5,31 +5,41 @@ it can first unload the databases that are replaced (:mod:`nuntwist.storage.back
 
 The environment has the node's settings. The first line of standard input has a password for this
 run and the names of those databases. The node prints its address when it is ready, and stops at a
-second line. If the input ends without one, it exits at once.
+second line. When the input ends, it exits at once.
+
+With the argument ``engine``, the node is the only one of a replica set in PostgreSQL.
 """
 
 from __future__ import annotations
 
 import os
+import signal
 import sys
 import threading
 from dataclasses import replace
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import react
+from twisted.internet.task import deferLater, react
 from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogBeginner
 
+from nuntwist.base.addresses import NOWHERE
+from nuntwist.base.limits import Memory
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import NodeError, StartError
+from nuntwist.server.children.record import ChildrenRecord, read_record
 from nuntwist.server.deployment import forget_lost_rules
+from nuntwist.server.fatal_errors import exit_with_failure
 from nuntwist.server.memory_budget import memory_budget
 from nuntwist.server.service import NodeService
+from nuntwist.settings import ACCOUNTS_URL
 from nuntwist.storage.backups.unloading import unload
+from nuntwist.storage.data_directory import DiskFiles
 
-LIMIT_PERCENT: Final = 125
-"""How much of the memory limit a restore may use. A full node can be a little above its limit, and
-the credentials are held twice."""
+LIMIT_PERCENT: Final = 105
+"""How much of the memory limit the restored data may use. A full node can be a little above its
+limit, because counts and the admin's commands are never refused."""
+JOIN_SECONDS: Final = 0.05
 _IN_A_SET: Final = "This node belongs to a replica set: restore into its running primary."
 
 
@@ -37,15 +47,27 @@ class RestoreNode(NodeService):
     """A single node without an application, workers or public ports.
 
     :param replaced: the names of the databases that the restore replaces.
-    :raise StartError: if the node is configured for a replica set.
+    :param on_engine: whether the node joins the replica set in ``NUN_OPLOG``.
+    :raise StartError: if the node is configured for any other replica set.
     """
 
     def __init__(
-        self, config: NodeConfig, reactor: Any, password: str, replaced: frozenset[bytes]
+        self,
+        config: NodeConfig,
+        reactor: Any,
+        password: str,
+        replaced: frozenset[bytes],
+        on_engine: bool,
     ) -> None:
-        if config.replicate_addresses or config.oplog_url:
+        if on_engine:
+            secret = config.peer_secret.decode()
+            config = replace(config, cluster_secret=secret, external_address=NOWHERE, role="member")
+        elif config.replicate_addresses or config.oplog_url:
             raise StartError(_IN_A_SET)
-        budget = memory_budget(config, has_app_process=bool(config.app))
+        children = read_record(DiskFiles(config.dbs_dir)) or ChildrenRecord()
+        if children.accounts:
+            config = replace(config, accounts_proxy="on", accounts_url=ACCOUNTS_URL)
+        budget = memory_budget(config, has_app_process=children.app_process)
         defaults = NodeConfig()
         private = replace(
             config,
@@ -75,13 +97,27 @@ class RestoreNode(NodeService):
             raise StartError(_IN_A_SET)
         self.node.restrict_to_restore(self._replaced)
 
+    def _expelled(self, sentence: str) -> Deferred[None]:
+        self._logger.critical("{sentence}", sentence=sentence)
+        exit_with_failure()
+
+    async def join(self, stop_requested: Deferred[None]) -> None:
+        """Wait until the node accepts writes; raise StartError if it stops first."""
+        while self.node.replica_set.not_serving() is not None:
+            if stop_requested.called or self._replicas.has_left:
+                raise StartError("The node of the restore has not joined the replica set.")
+            await deferLater(self._clock, JOIN_SECONDS)
+
     async def make_room(self) -> str:
         """Unload the databases that recovery had to load, and return the node's HTTP address."""
         catalogue = self.node.catalogue
         forget_lost_rules(catalogue, self._files)
         await self.node.snapshots.take_changed()
         for name in self._replaced.intersection(catalogue.by_name):
-            unload(catalogue.by_name[name])
+            database = catalogue.by_name[name]
+            unload(database)
+            # The old credentials stay in memory until the commit; do not count them in the limit.
+            database.usage.move_to(Memory())
         return self._http_addresses[0]
 
 
@@ -90,24 +126,34 @@ def _print_error(event: LogEvent) -> None:
         print(formatEvent(event), event.get("log_failure", ""), file=sys.stderr)
 
 
+def _ignore_stop_signals() -> None:
+    """Leave it to the parent to end this node. A service manager signals both processes, and the
+    parent must not mistake that for a failed restore."""
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)
+
+
 async def _run(reactor: Any) -> None:
+    reactor.callWhenRunning(_ignore_stop_signals)
     # A thread that waits in a buffered file would abort the interpreter at its exit.
     commands = os.fdopen(0, "rb", buffering=0, closefd=False)
     password, *names = commands.readline().split()
     stop_requested: Deferred[None] = Deferred()
 
     def wait_for_stop() -> None:
-        if not commands.readline():
-            os._exit(1)
-        reactor.callFromThread(stop_requested.callback, None)
+        if commands.readline():
+            reactor.callFromThread(stop_requested.callback, None)
+            commands.readline()
+        os._exit(1)
 
     threading.Thread(target=wait_for_stop, daemon=True).start()
     try:
-        node = RestoreNode(
-            make_config({}, os.environ), reactor, password.decode(), frozenset(names)
-        )
+        config = make_config({}, os.environ)
+        on_engine = sys.argv[1:] == ["engine"]
+        node = RestoreNode(config, reactor, password.decode(), frozenset(names), on_engine)
         node.startService()
         try:
+            await node.join(stop_requested)
             print(await node.make_room(), flush=True)
             await stop_requested
         finally:

@@ -55,7 +55,7 @@ from nuntwist.errors import (
     reason_of,
 )
 from nuntwist.files.stores import open_store
-from nuntwist.files.threads import FILE_THREADS
+from nuntwist.files.transfers import FILE_THREADS
 from nuntwist.interfaces import Engine, IOplog
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.connection_limits import ConnectionPolicy
@@ -79,13 +79,15 @@ from nuntwist.server.app_folder import (
     warn_of_other_rules,
 )
 from nuntwist.server.app_process.setup import AppSetup, set_up_app
+from nuntwist.server.children.record import ChildrenRecord, write_record
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
-from nuntwist.server.data_loading import accept_torn_write, load_data
+from nuntwist.server.data_loading import accept_loss, accept_torn_write, load_data
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.deployment import Deployment
 from nuntwist.server.fatal_errors import exit_after_exception, exit_after_log_failure
 from nuntwist.server.logger import AuditFile
 from nuntwist.server.memory_budget import memory_budget
+from nuntwist.server.memory_warning import MemoryWarning
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
 from nuntwist.server.process_setup import end_forks_with_their_parent
@@ -313,7 +315,10 @@ class NodeService(MultiService):
             self._app = set_up_app(config, counters, self._reactor, self._clock)
         else:
             self._app = AppSetup(config, app_plugins(config))
-        self._budget = memory_budget(config, has_app_process=self._app.supervisor is not None)
+        has_app_process = self._app.supervisor is not None
+        self._budget = memory_budget(config, has_app_process=has_app_process)
+        if config.app:
+            write_record(files, ChildrenRecord(has_app_process, config.accounts_proxy == "on"))
         identity = NodeIdentity(files, random.SystemRandom())
         state_file.clean_up(files)
         remove_worker_data(config.dbs_dir)
@@ -384,7 +389,12 @@ class NodeService(MultiService):
         factory = self._oplog_factory
         if factory is FileOplog:
             accept = partial(accept_torn_write, identity, self._storage, self.config.durability)
-            factory = partial(FileOplog, waiting_limit=self._budget.queue, accept_torn_write=accept)
+            factory = partial(
+                FileOplog,
+                waiting_limit=self._budget.queue,
+                accept_torn_write=accept,
+                accept_loss=partial(accept_loss, identity),
+            )
         return factory(
             files,
             identity.node_id,
@@ -501,7 +511,7 @@ class NodeService(MultiService):
             self.node.links.reports,
             host=lambda: host_metrics(config.dbs_dir, certificates.expiries()),
             jobs=self.node.jobs.summaries,
-            is_app_starting=self._is_starting,
+            why_not_ready=self._why_not_ready,
         )
         responses = HttpResource(
             pipeline,
@@ -591,6 +601,7 @@ class NodeService(MultiService):
             run_operation=partial(run_relayed, node),
             summarize=partial(summarize, node),
             own_metrics=self._monitoring.families,
+            why_not_ready=self._why_not_ready,
             reactor=self._reactor,
             clock=self._clock,
         )
@@ -633,6 +644,8 @@ class NodeService(MultiService):
         self._add(Timer(clock, TICK_SECONDS, self._oplog.tick))
         self._add(Timer(clock, TICK_SECONDS, self._replicas.check_file_store))
         self._add(Timer(clock, SAMPLE_SECONDS, node.sampler.sample))
+        if not self._is_worker:
+            self._add(MemoryWarning(clock, node.catalogue))
         if node.snapshots.checks is not None:
             self._add(node.snapshots.checks)
 
@@ -686,8 +699,9 @@ class NodeService(MultiService):
         """Wait for the child processes without which the node is not ready."""
         await self._app.start()
 
-    def _is_starting(self) -> bool:
-        return self._app.is_starting()
+    def _why_not_ready(self) -> str | None:
+        """Return what the application lacks, beside a replica set that accepts writes."""
+        return "the application process is starting" if self._app.is_starting() else None
 
     def _notify(self, state: bytes) -> None:
         """Do nothing: an embedded node must not notify systemd. ``NodeProgram`` overrides this."""

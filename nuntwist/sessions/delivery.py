@@ -237,10 +237,10 @@ class Delivery:
         self._held.pop(session, None)
         return session.output.take_held()
 
-    def set_paused(self, session: Session, paused: bool) -> None:
+    def set_paused(self, session: Session, paused: bool, unsent: Callable[[], int]) -> None:
         """Record that the transport of a session has become full, or empty again."""
         session.output.set_paused(paused)
-        self._slow_readers.note_pause(session)
+        self._slow_readers.note_pause(session, unsent)
 
     def drained(self, session: Session) -> Deferred[None]:
         """Return a Deferred that fires when a session's output is all sent, or it disconnects."""

@@ -17,9 +17,38 @@ from nuntwist.sessions.session import Session
 
 T = TypeVar("T")
 VISITOR, TOKEN, ADMIN = range(3)
+STALL_SECONDS = 8.0
+PROGRESS_BYTES = 4 << 10
+"""A client is *stalled* if it transfers fewer bytes in ``STALL_SECONDS``."""
 ORDINARY_BYTES = 1 << 20
 """An address or a user that holds up to this much, and up to 1/64 of the limit, is never closed for
 a newcomer of the same rank."""
+
+
+class ReadProgress:
+    """Follows a client whose send buffer is full.
+
+    :param unsent: returns the bytes in that buffer.
+    """
+
+    def __init__(self, unsent: Callable[[], int], now: float) -> None:
+        self._unsent = unsent
+        self._size = unsent()
+        self._since = now
+
+    def is_stalled(self, now: float) -> bool:
+        """Whether the client has stopped reading."""
+        size = self._unsent()
+        if abs(self._size - size) >= PROGRESS_BYTES:
+            self._size = size
+            self._since = now
+        return now - self._since >= STALL_SECONDS
+
+
+def is_far_above_share(held: int, held_by_other: int) -> bool:
+    """Whether a client holds so much that it must give way to another. The factor keeps two clients
+    from displacing each other in turn."""
+    return held > 2 * held_by_other
 
 
 class Holder(NamedTuple):
@@ -49,9 +78,8 @@ def displaced_by(
 ) -> list[Session]:
     """Return the sessions to close to free ``needed`` bytes; none if that much cannot be freed.
 
-    A session gives way if its rank is lower, or if its address holds over twice as much as the
-    newcomer's. At the same address, their users are compared. The factor keeps two clients from
-    displacing each other in turn.
+    A session gives way if its rank is lower, or if its address is far above its share. At the same
+    address, their users are compared.
 
     :param sizes: the bytes that each session holds, including what the newcomer asks for.
     """
@@ -69,8 +97,9 @@ def displaced_by(
         if holder.rank != own.rank:
             return holder.rank < own.rank
         if holder.address != own.address:
-            return by_address[holder.address] > max(2 * by_address[own.address], ordinary)
-        return by_user[holder] > max(2 * by_user[own], ordinary)
+            held = by_address[holder.address]
+            return held > ordinary and is_far_above_share(held, by_address[own.address])
+        return by_user[holder] > ordinary and is_far_above_share(by_user[holder], by_user[own])
 
     candidates = {session: size for session, size in sizes.items() if gives_way(holders[session])}
     chosen = []

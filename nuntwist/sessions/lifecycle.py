@@ -78,9 +78,14 @@ class Connections:
             for listener in self.opened_listeners:
                 listener(session)
 
-    def set_paused(self, session: Session, paused: bool) -> None:
-        """Pause a session when its transport's buffer is full, or resume it when that is empty."""
-        self.delivery.set_paused(session, paused)
+    def set_paused(
+        self, session: Session, paused: bool, unsent: Callable[[], int] = lambda: 0
+    ) -> None:
+        """Pause a session when its transport's buffer is full, or resume it when that is empty.
+
+        :param unsent: returns the bytes in that buffer.
+        """
+        self.delivery.set_paused(session, paused, unsent)
         if paused:
             session.input.block(Reason.TRANSPORT_FULL)
             if session.status.revoked:

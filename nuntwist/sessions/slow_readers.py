@@ -16,11 +16,9 @@ from twisted.logger import Logger
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
-from nuntwist.sessions.eviction import Holder, holder_of, victims
+from nuntwist.sessions.eviction import Holder, ReadProgress, holder_of, victims
 from nuntwist.sessions.session import Session
 
-STALLED_SECONDS: Final = 30.0
-"""A client counts as stalled when its transport has been full for this long."""
 RECOUNT_SECONDS: Final = 0.25
 """How long output that has been sent may still count as borrowed from the pool."""
 
@@ -36,7 +34,7 @@ class SlowReaders:
         self._limits = limits
         self._counters = counters
         self._waiting_for: dict[Session, None] = {}
-        self._paused_at: dict[Session, float] = {}
+        self._paused: dict[Session, ReadProgress] = {}
         self._grown = 0
         self._check_above = limits.output_total >> 7
         self._seconds = seconds
@@ -62,14 +60,14 @@ class SlowReaders:
     def forget(self, session: Session) -> None:
         """Stop counting a session that has disconnected."""
         self._waiting_for.pop(session, None)
-        self._paused_at.pop(session, None)
+        self._paused.pop(session, None)
 
-    def note_pause(self, session: Session) -> None:
+    def note_pause(self, session: Session, unsent: Callable[[], int]) -> None:
         """Record that the transport of a session has become full, or empty again."""
         if session.output.paused and not session.status.closed:
-            self._paused_at.setdefault(session, self._seconds())
+            self._paused.setdefault(session, ReadProgress(unsent, self._seconds()))
         else:
-            self._paused_at.pop(session, None)
+            self._paused.pop(session, None)
 
     def fits(self, session: Session, size: int) -> bool:
         """Enforce the limits after a session's unsent output has grown by ``size`` bytes. Return
@@ -111,8 +109,8 @@ class SlowReaders:
     def _holder(self, session: Session) -> Holder:
         """Split each rank in two, so that stalled clients are closed before those that read."""
         holder = holder_of(session)
-        now = self._seconds()
-        is_reading = now - self._paused_at.get(session, now) < STALLED_SECONDS
+        progress = self._paused.get(session)
+        is_reading = progress is None or not progress.is_stalled(self._seconds())
         return holder._replace(rank=2 * holder.rank + is_reading)
 
     def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:

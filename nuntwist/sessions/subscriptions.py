@@ -45,7 +45,7 @@ from nuntwist.database.prefixes import adjust_count
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.queries.window import Window
 from nuntwist.database.ranges import END, common_prefix
-from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.errors import ALREADY_LOGGED, CommandError, ErrorKind
 from nuntwist.protocol.calls.results import RightsChanged
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.eviction import Holder, displaced_by, holder_of, user_of, victims
@@ -540,7 +540,7 @@ class Subscriptions:
             yield new
             if new and not self._find_room(session, self.total - before):
                 self._report_refusal(session)
-                raise CommandError(_FULL, ErrorKind.TOO_LARGE)
+                raise CommandError(_FULL, ErrorKind.TOO_LARGE, limit=ALREADY_LOGGED)
         except CommandError:
             for name in new:
                 self.unsubscribe(session, database, name)
@@ -571,7 +571,7 @@ class Subscriptions:
         if count := self._refusal_log.add(self._seconds()):
             _logger.warn(
                 "watches refused as all together may take {limit} bytes (watch less, or add memory"
-                " or nodes): {count}, the last one from {peer}",
+                " or nodes; see NUN_TOTAL_MEMORY): {count}, the last one from {peer}",
                 limit=self.limit,
                 count=count,
                 peer=session.identity.peer,

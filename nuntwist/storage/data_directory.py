@@ -199,6 +199,14 @@ class DiskFiles:
         """
         return DiskHandle(self._path(name), os.O_TRUNC)
 
+    def overwrite(self, name: str, data: bytes) -> None:
+        """Write over the beginning of a file, without a flush; create the file if needed."""
+        descriptor = os.open(self._path(name), os.O_WRONLY | os.O_CREAT, 0o600)
+        try:
+            os.write(descriptor, data)
+        finally:
+            os.close(descriptor)
+
     def sync_names(self) -> None:
         """Flush the directory, which makes created, renamed and removed files durable."""
         sync_directory(self._directory)
@@ -560,6 +568,12 @@ class MemoryFiles:
         self._forget(name)
         self.contents[name] = bytearray()
         return MemoryHandle(self, name)
+
+    def overwrite(self, name: str, data: bytes) -> None:
+        """The data is durable at once, as if the kernel had written it before anything else."""
+        content = self.contents.setdefault(name, bytearray())
+        content[: len(data)] = data
+        self.mark_synced(content)
 
     def sync_names(self) -> None:
         self.step("sync")

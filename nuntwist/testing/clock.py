@@ -61,6 +61,11 @@ class SimulatedCall:
         return self in self._process.timers
 
     def cancel(self) -> None:
+        self._unschedule()
+        # Twisted also frees the arguments at once.
+        self.args = ()
+
+    def _unschedule(self) -> None:
         if self not in self._process.timers:
             raise AlreadyCalled() if self._called else AlreadyCancelled()
         del self._process.timers[self]
@@ -73,7 +78,7 @@ class SimulatedCall:
         self._move(self._process.clock.now + secondsFromNow)
 
     def _move(self, time: float) -> None:
-        self.cancel()
+        self._unschedule()
         self.time = time
         self._process.timers[self] = None
         self._process.clock.call_at(time, self._due, self._moves)

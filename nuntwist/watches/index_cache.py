@@ -51,7 +51,7 @@ from nuntwist.database.ranges import (
     intersection,
     matched_by,
 )
-from nuntwist.errors import CommandError, ErrorKind, shorten
+from nuntwist.errors import ALREADY_LOGGED, CommandError, ErrorKind, shorten
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions, watchers_of_index
 
@@ -465,11 +465,11 @@ class IndexCache(NodePart):
             self._has_logged_refusal = True
             _logger.warn(
                 "refused a query that needs a new index ({why}); see which queries your clients"
-                " make, or spread them over more nodes. The metric orders_refused counts further"
-                " ones",
+                " make, or spread them over more nodes. The room for indexes follows"
+                " NUN_TOTAL_MEMORY. The metric orders_refused counts further ones",
                 why=text.decode(),
             )
-        return CommandError(text, kind)
+        return CommandError(text, kind, limit=ALREADY_LOGGED)
 
     # -- dropping ------------------------------------------------------------------------------
 

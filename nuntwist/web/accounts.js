@@ -47,6 +47,10 @@ const post = async (path, fields = {}) => {
   const { ok, status } = response;
   const body = await response.json().catch(() => undefined);
   if (ok && body) return body;
+  if (status === 429) {
+    const message = body?.error ?? "There are too many requests from your network.";
+    throw new NuntwistError({ message, data: { kind: "rate_limited" } });
+  }
   if (typeof body?.error === "string" && status !== 404) throw new Error(body.error);
   if (status >= 500) throw new Error(`The accounts server cannot be reached (status ${status}).`);
   throw new Error(

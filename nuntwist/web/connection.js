@@ -5,7 +5,7 @@ import { probeStatus, Watchdog } from "./health.js";
 import { kindOf } from "./users.js";
 import { decode, encode, publicName, random } from "./values.js";
 
-/** @import { Settings, Status } from "./nuntwist.js" */
+/** @import { Problem, Settings, Status } from "./nuntwist.js" */
 /** @import { Login, Users } from "./users.js" */
 /** The callbacks of a connection.
  * @typedef {object} ConnectionEvents
@@ -25,7 +25,8 @@ import { decode, encode, publicName, random } from "./values.js";
  * @property {() => void} onDisconnect The socket is gone.
  * @property {(error: NuntwistError, isRefused: boolean) => void} onEnd The connection has ended for
  *   good.
- * @property {(status: Status) => void} onStatus The status has changed. */
+ * @property {(status: Status, problem?: Problem) => void} onStatus Reports the status and its
+ *   cause, which may both be unchanged. */
 
 /** How long the client waits for a node that does not respond at all before it tries the next URL.
  * The timeout grows by this amount after each round in which all URLs have failed. */
@@ -53,6 +54,8 @@ const MISSING_MS = 5_000;
  * with each failed WebSocket up to LAST_PROBING_MS. */
 const FIRST_PROBING_MS = 1000;
 const LAST_PROBING_MS = 70_000;
+/** The close code with which a full or overloaded node refuses a WebSocket. */
+const TRY_AGAIN_LATER = 4013;
 
 /** Check over HTTP whether a node is up, and return the status. The probe requests the client's
  * script, because nodes of all versions let any origin read that response.
@@ -84,8 +87,6 @@ export class Connection {
   #settings;
   #events;
   #users;
-  /** @type {Status} */
-  #status = "connecting";
   /** Whether a login is in flight. Writes wait for it, because it may return another user. */
   #isLoggingIn = false;
   /** Whether the application has supplied the token. Even if that token is an anonymous one, it is
@@ -234,8 +235,9 @@ export class Connection {
 
   /** Drop the socket, and try the next URL after a back-off.
    * @param {number} [least] the minimum delay that the node has requested, in milliseconds
+   * @param {Problem} [problem] why the attempt has failed, if its socket has opened
    * @param {Status} [status] the status until then */
-  reconnect(least = 0, status = "offline") {
+  reconnect(least = 0, problem, status = "offline") {
     this.#events.onLosing();
     // `onLosing` calls watch callbacks, which may have closed the database.
     if (this.ended) return;
@@ -244,7 +246,7 @@ export class Connection {
     // With full jitter, thousands of clients reconnect over several seconds and not all at once.
     const most = Math.min(this.#backOffLimit(), FIRST_RETRY_MS * 2 ** this.#failures++);
     this.#retry = setTimeout(() => this.#open(), least + Math.random() * most);
-    this.#setStatus(status);
+    this.#events.onStatus(status, this.#unreachable.has(this.#address) ? "unreachable" : problem);
   }
 
   /** Warn once if every URL has failed before the first login, which suggests a wrong address.
@@ -279,7 +281,7 @@ export class Connection {
     this.#listening.abort();
     for (const chunk of this.#chunks) chunk.abort();
     this.#disconnect(1000);
-    if (status) this.#setStatus(status);
+    if (status) this.#events.onStatus(status, status === "refused" ? "login_refused" : undefined);
     this.#events.onEnd(error, status === "refused");
   }
 
@@ -335,7 +337,13 @@ export class Connection {
     socket.onmessage = ({ data }) => {
       inbox = inbox.then(() => safely(() => socket === this.socket && this.#receive(data)));
     };
-    const onLost = () => socket === this.socket && this.reconnect();
+    const onLost = (/** @type {any} */ event) => {
+      if (socket !== this.socket) return;
+      const isBusy = event?.code === TRY_AGAIN_LATER;
+      // Firefox may skip the open event if the close frame arrives with the handshake.
+      if (isBusy) this.#unreachable.delete(address);
+      this.reconnect(0, isBusy ? "busy" : undefined);
+    };
     socket.onclose = onLost;
     socket.onerror = onLost;
     this.#awaitOpen(socket, address);
@@ -367,7 +375,7 @@ export class Connection {
   #freeze() {
     this.#isFrozen = true;
     this.#disconnect(1000);
-    this.#setStatus("offline");
+    this.#events.onStatus("offline");
   }
 
   #resume() {
@@ -474,7 +482,7 @@ export class Connection {
     await this.#events.onLogin();
     if (socket !== this.socket) return;
     this.#failures = 0;
-    this.#setStatus("online");
+    this.#events.onStatus("online");
   }
 
   /** Retry a failed login, unless its token is wrong and cannot change. @param {any} error */
@@ -484,16 +492,18 @@ export class Connection {
       console.error(`nuntwist: the login to ${database} failed:`, error);
     }
     this.#loginFailure = error?.message;
-    if (!(error instanceof NuntwistError)) return this.reconnect();
+    if (!(error instanceof NuntwistError)) return this.reconnect(0, "no_token");
+    const problem = error.kind === "rate_limited" ? error.kind : "login_refused";
     const isMissing = error.kind === "not_found";
     // A known user means that a login to this database has succeeded before. So its name is right,
     // and it is probably being restored: retry without reporting a refusal.
-    if (isMissing && this.user !== undefined) return this.reconnect(MISSING_MS);
+    if (isMissing && this.user !== undefined) return this.reconnect(MISSING_MS, problem);
     if (isMissing || (!getToken && error.data.reason === "no_rules")) {
-      this.reconnect(MISSING_MS, "refused");
+      this.reconnect(MISSING_MS, problem, "refused");
       if (!this.ended) this.#events.onRefusal(error);
     } else if (getToken || isTemporary(error)) {
-      this.reconnect(error.data.retry_after_ms);
+      // The operator may raise the limit long before the time that the node has named.
+      this.reconnect(Math.min(error.data.retry_after_ms ?? 0, LAST_RETRY_MS), problem);
     } else {
       this.end("refused", error);
     }
@@ -569,12 +579,5 @@ export class Connection {
     this.#asked.clear();
     this.#events.onDisconnect();
     socket?.close(code);
-  }
-
-  /** @param {Status} status */
-  #setStatus(status) {
-    if (status === this.#status) return;
-    this.#status = status;
-    this.#events.onStatus(status);
   }
 }

@@ -39,6 +39,7 @@ export { NuntwistError, REMOVE };
  *   WebSocket?: new (url: string) => any, getRandomValues?: (bytes: any) => unknown}} Settings
  * @typedef {{method: string, params: any}} Write A write, as a request of the JSON dialect.
  * @typedef {"connecting" | "online" | "offline" | "refused" | "closed"} Status
+ * @typedef {"unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused"} Problem
  */
 /** A store of strings, such as React Native's AsyncStorage. Both methods may return a promise.
  * @typedef {object} ItemStorage
@@ -134,6 +135,11 @@ export class Database {
   status = "connecting";
   /** Called with each new status. @type {(status: Status) => void} */
   onstatus = () => {};
+  /** Why the last attempt to connect has failed. It is undefined while the client is online, and if
+   * the cause is unknown. @type {Problem | undefined} */
+  problem;
+  /** Called when `problem` has changed. @type {(problem: Problem | undefined) => void} */
+  onproblem = () => {};
   /** The number of writes that the node has not acknowledged, including those that closed tabs left
    * in the browser's storage. */
   pending = 0;
@@ -683,9 +689,9 @@ export class Database {
         refuse(error);
         this.#watches.end(error, isRefused);
       },
-      onStatus: (status) => {
+      onStatus: (status, problem) => {
         if (this.user !== undefined && status === "offline") settle();
-        this.#setStatus(status);
+        this.#setStatus(status, problem);
       },
       onCall: (call) => this.#uploads.onCall(call),
       onPending: () => this.#showPending(this.#session.pending.size),
@@ -723,9 +729,7 @@ export class Database {
     this.#watches.restart(state, pending);
     this.#setUser(this.user, this.roles);
     // The application's callbacks may have closed the database.
-    if (!this.#session.connection.ended && this.status !== "connecting") {
-      this.#setStatus("connecting");
-    }
+    if (!this.#session.connection.ended) this.#setStatus("connecting");
   }
 
   /** @param {string | null | undefined} user @param {string[]} roles */
@@ -735,9 +739,14 @@ export class Database {
     safely(() => this.onuser(user));
   }
 
-  /** @param {Status} status */
-  #setStatus(status) {
+  /** @param {Status} status @param {Problem} [problem] */
+  #setStatus(status, problem) {
+    const isNewStatus = status !== this.status;
+    const isNewProblem = problem !== this.problem;
     this.status = status;
-    safely(() => this.onstatus(status));
+    this.problem = problem;
+    if (isNewStatus) safely(() => this.onstatus(status));
+    // `onstatus` may have closed the database, which clears the problem.
+    if (isNewProblem) safely(() => this.onproblem(this.problem));
   }
 }

@@ -2,6 +2,9 @@
 //
 // A new page has only a cursor at its start. When its result names an `end`, the page is subscribed
 // again with that as `until`. A result that ends before `until` splits the page in the same way.
+//
+// Splits alone would add pages without end. So small neighbours are joined, and trailing pages are
+// dropped when the list holds far more than its user has loaded.
 
 import { failure, isAboutRights, safely } from "./errors.js";
 
@@ -10,10 +13,37 @@ import { failure, isAboutRights, safely } from "./errors.js";
 /** @import { Watches } from "./watches.js" */
 /** `until` is undefined before the first result, and empty at the end of the list. `rows` has the
  * items by id, and `received` numbers the results in their order of arrival. A page is `queued`
- * until its subscription is `requested`, and is then `subscribed` or `refused`.
+ * until its subscription is `requested`, and is then `subscribed` or `refused`. `turn` is its place
+ * in that queue. `scanned` is the number of its rows with those that the function has left out; it
+ * is known only while the page is current, and a node of 2.1.0 does not send it.
  * @typedef {{size: number, after: string, until?: string, rows: Map<string, any>, received: number,
- *   state: "queued" | "requested" | "subscribed" | "refused", stop?: () => void,
- *   fromCache?: boolean, error?: NuntwistError}} LoadedPage */
+ *   state: "queued" | "requested" | "subscribed" | "refused", turn: number, stop?: () => void,
+ *   scanned?: number, fromCache?: boolean,
+ *   error?: NuntwistError}} LoadedPage */
+
+/** The largest `size` that a node accepts. */
+const MAX_PAGE_SIZE = 100;
+/** How many pages one load may add in its search for `size` items. */
+const MAX_PAGES_PER_LOAD = 32;
+/** A list keeps two pages of items more than was loaded, and at least this many. */
+const MIN_SPARE_ITEMS = 30;
+
+/** The items of some pages, by id. Pages update apart, so a row that has moved can be in two of
+ * them. The later result wins.
+ * @param {LoadedPage[]} pages */
+const mergedRows = (pages) => {
+  const merged = new Map();
+  const receivedById = new Map();
+  for (const { rows, received } of pages) {
+    for (const [id, item] of rows) {
+      if (receivedById.get(id) > received) continue;
+      receivedById.set(id, received);
+      merged.delete(id);
+      merged.set(id, item);
+    }
+  }
+  return merged;
+};
 
 /** The pages of one call of `watchPages`. */
 export class Pages {
@@ -24,6 +54,15 @@ export class Pages {
   /** @type {LoadedPage[]} */
   #pages = [];
   #results = 0;
+  #turns = 0;
+  /** Pages are added while there are fewer than `#minItems` items and `#pageBudget` pages.
+   * Writes may later split the list into twice that many pages. */
+  #minItems = 0;
+  #pageBudget = 0;
+  /** A page is dropped if those before it have this many items. */
+  #maxItems = 0;
+  /** No page is enlarged beyond this size. It is lowered when the run of a page fails. */
+  #maxSize = MAX_PAGE_SIZE;
   /** Whether the node has accepted a cursor since the list began. If not, beginning again after an
    * unknown cursor could repeat forever. */
   #hasValidCursor = false;
@@ -52,7 +91,7 @@ export class Pages {
     this.#watches.lists.delete(this);
     clearTimeout(this.#timer);
     this.#timer = undefined;
-    for (const page of this.#pages.splice(0)) page.stop?.();
+    this.#remove(0);
   }
 
   /** Stop waiting for the rate. If the connection has ended, the queued pages then fail. */
@@ -62,12 +101,12 @@ export class Pages {
     this.#requestNext();
   }
 
-  /** Request the refused pages again. If there are none, load the next page. */
+  /** Request the refused pages again. If there are none, load `size` more items. */
   loadMore = () => {
     const refused = this.#pages.filter(({ state }) => state === "refused");
     const end = this.#pages.at(-1)?.until;
     if (refused.length) refused.forEach((page) => this.#queue(page));
-    else if (end && !this.#denial()) this.#append(end);
+    else if (end && !this.#denial()) this.#load(end);
     else return;
     this.#requestNext();
     this.#show();
@@ -76,26 +115,44 @@ export class Pages {
   #begin() {
     this.#watches.lists.add(this);
     this.#hasValidCursor = false;
-    this.#append("");
+    this.#maxItems = 0;
+    this.#load("");
     this.#requestNext();
   }
 
-  /** @param {string} after */
-  #append(after) {
+  /** Begin to load `size` more items, and allow the list to keep them. @param {string} after */
+  #load(after) {
     const { size } = this.#call;
-    this.#pages.push({ size, after, rows: new Map(), received: 0, state: "queued" });
+    this.#minItems = this.#count() + size;
+    this.#keepAtLeast(this.#minItems);
+    this.#pageBudget = this.#pages.length + MAX_PAGES_PER_LOAD;
+    this.#append(after, size);
+  }
+
+  /** @param {number} loaded the number of items that a few new ones must not push out */
+  #keepAtLeast(loaded) {
+    const spare = Math.max(2 * this.#call.size, MIN_SPARE_ITEMS);
+    this.#maxItems = Math.max(this.#maxItems, loaded + spare);
+  }
+
+  /** @param {string} after @param {number} size */
+  #append(after, size) {
+    const turn = this.#turns++;
+    this.#pages.push({ size, after, rows: new Map(), received: 0, state: "queued", turn });
   }
 
   /** @param {LoadedPage} page */
-  #queue(page) {
+  #queue(page, turn = this.#turns++) {
     page.stop?.();
-    page.state = "queued";
+    Object.assign(page, { state: "queued", turn, scanned: undefined });
   }
 
-  /** Subscribe to one page at a time, so that the pages do not compete for the function's rate. */
+  /** Subscribe to one page at a time, so that the pages do not compete for the function's rate.
+   * They take turns, or a first page that keeps splitting would starve the others. */
   #requestNext() {
     if (this.#timer || this.#pages.some(({ state }) => state === "requested")) return;
-    const page = this.#pages.find(({ state }) => state === "queued");
+    const queued = this.#pages.filter(({ state }) => state === "queued");
+    const [page] = queued.sort((left, right) => left.turn - right.turn);
     if (!page) return;
     const { name, args } = this.#call;
     const { size, after, until } = page;
@@ -109,7 +166,8 @@ export class Pages {
     );
   }
 
-  /** @param {LoadedPage} page @param {{items: any[], ids: string[], end: string}} result
+  /** @param {LoadedPage} page
+   * @param {{items: any[], ids: string[], end: string, scanned?: number}} result
    * @param {boolean} fromCache */
   #receive(page, result, fromCache) {
     if (!result?.ids || result.ids.length !== result.items?.length || result.end == null) {
@@ -120,14 +178,12 @@ export class Pages {
     this.#hasValidCursor ||= !fromCache && !!(page.after || page.until);
     page.state = "subscribed";
     page.error = undefined;
+    // An enlarged page can bring more items than the load has asked for.
+    if (!page.received) this.#keepAtLeast(this.#count() + rows.size);
+    if (!fromCache) page.scanned = result.scanned;
     if (!fromCache && result.end !== page.until) {
       this.#queue(page);
-      if (page.until !== undefined) {
-        // The second part keeps showing the old rows until it has a result.
-        const others = new Map([...page.rows].filter(([id]) => !rows.has(id)));
-        const rest = { ...page, after: result.end, rows: others };
-        this.#pages.splice(this.#pages.indexOf(page) + 1, 0, rest);
-      }
+      if (page.until !== undefined) this.#split(page, result.end, rows);
       page.until = result.end;
     }
     // A cached result must not replace rows that the node has just sent.
@@ -135,8 +191,71 @@ export class Pages {
       this.#results += 1;
       Object.assign(page, { rows, fromCache, received: this.#results });
     }
+    this.#joinSmallPages();
+    this.#dropTrailingPages();
+    this.#continueLoad();
     this.#requestNext();
     this.#show();
+  }
+
+  /** Insert a page for the rest of a queued page, which now has only `rows` and ends at `end`.
+   * @param {LoadedPage} page @param {string} end @param {Map<string, any>} rows */
+  #split(page, end, rows) {
+    // The second part keeps showing the old rows until it has a result.
+    const others = new Map([...page.rows].filter(([id]) => !rows.has(id)));
+    const rest = { ...page, after: end, rows: others };
+    // If new rows arrive at the end of a full list, give the last page a fixed end. Otherwise it
+    // would be dropped with rows that have just been shown.
+    if (!page.until && this.#count() >= this.#maxItems) rest.until = undefined;
+    this.#pages.splice(this.#pages.indexOf(page) + 1, 0, rest);
+  }
+
+  /** Join neighbours that have at most `size` rows together. Those with hardly any items are
+   * joined up to the largest size, except the first page, to which new items usually come. */
+  #joinSmallPages() {
+    for (let index = this.#pages.length - 1; index > 0; index--) {
+      const [page, next] = this.#pages.slice(index - 1, index + 1);
+      const scanned = (page.scanned ?? Infinity) + (next.scanned ?? Infinity);
+      const isSparse = page.rows.size + next.rows.size < this.#call.size / 2;
+      const mayEnlarge = isSparse && page.after && scanned <= this.#maxSize;
+      const smallerSize = Math.min(page.size, next.size);
+      if (scanned > smallerSize && !mayEnlarge) continue;
+      const size = Math.max(smallerSize, scanned);
+      const rows = mergedRows([page, next]);
+      this.#queue(page);
+      // Keep `scanned`, so that the joined page can be joined again before it is subscribed.
+      Object.assign(page, { size, scanned, rows, until: next.until, received: this.#results });
+      this.#remove(index, 1);
+    }
+  }
+
+  #dropTrailingPages() {
+    // Rows that the function leaves out add pages without items, so the pages have a limit too.
+    // It allows for pages that are only half full.
+    this.#remove(2 * this.#pageBudget);
+    const ids = new Set();
+    for (const [index, { rows }] of this.#pages.entries()) {
+      if (ids.size >= this.#maxItems) return this.#remove(index);
+      for (const id of rows.keys()) ids.add(id);
+    }
+  }
+
+  /** Add a page if the function has left out so many rows that items are still missing. */
+  #continueLoad() {
+    const { until, size, rows } = this.#pages[this.#pages.length - 1];
+    if (until === undefined || this.#error()) return;
+    if (until && this.#count() < this.#minItems && this.#pages.length < this.#pageBudget) {
+      const isSparse = rows.size < this.#call.size / 2;
+      this.#append(until, Math.min(isSparse ? 2 * size : size, this.#maxSize));
+    } else {
+      // The load has ended. From now on, only an empty list loads more by itself.
+      this.#minItems = 1;
+    }
+  }
+
+  /** @param {number} start */
+  #remove(start, count = Infinity) {
+    for (const page of this.#pages.splice(start, count)) page.stop?.();
   }
 
   /** @param {LoadedPage} page @param {NuntwistError} error @param {boolean} isSubscribed */
@@ -145,25 +264,37 @@ export class Pages {
     const { reason, retry_after_ms: wait } = error.data;
     if (reason === "unknown_cursor" && this.#hasValidCursor) return this.restart();
     if (!isSubscribed && wait > 0) {
-      this.#queue(page);
+      this.#queue(page, page.turn);
       this.#timer ??= setTimeout(() => this.skipWait(), wait);
       return;
     }
-    const mayShrink = page.size > 1 && page.size === this.#call.size;
+    const mayShrink = page.size > 1 && page.size >= this.#call.size;
     // A run that exceeds its time limit fails as `internal`.
     const mayBeTooLarge = error.kind === "too_large" || error.kind === "internal";
-    if (isSubscribed && mayBeTooLarge && mayShrink) {
+    // The function itself may refuse a size that the application has not chosen.
+    const isEnlarged = page.size > this.#call.size;
+    if (isSubscribed && mayShrink && (mayBeTooLarge || isEnlarged)) {
       // With half the size, the node splits a page that has grown at all.
       page.size = Math.floor(page.size / 2);
+      this.#maxSize = Math.min(this.#maxSize, page.size);
       this.#queue(page);
       return this.#requestNext();
     }
     page.state = isSubscribed ? "subscribed" : "refused";
     page.error = error;
+    page.scanned = undefined;
     page.rows = new Map();
     this.#requestNext();
     this.#show();
     this.#onError(error, isSubscribed);
+  }
+
+  #count() {
+    return mergedRows(this.#pages).size;
+  }
+
+  #error() {
+    return this.#pages.find(({ error }) => error)?.error;
   }
 
   #denial() {
@@ -176,29 +307,15 @@ export class Pages {
     if (this.#denial()) return "failed";
     if (last.until !== undefined) return last.until ? "canLoadMore" : "exhausted";
     if (last.error) return "failed";
-    return last.after ? "loadingMore" : "loading";
-  }
-
-  /** Pages update apart, so a row that has moved can be in two of them. The later result wins. */
-  #items() {
-    /** @type {Map<string, {item: any, received: number}>} */
-    const shown = new Map();
-    for (const { rows, received } of this.#pages) {
-      for (const [id, item] of rows) {
-        if ((shown.get(id)?.received ?? 0) > received) continue;
-        shown.delete(id);
-        shown.set(id, { item, received });
-      }
-    }
-    return Array.from(shown.values(), ({ item }) => item);
+    return last.after && this.#count() ? "loadingMore" : "loading";
   }
 
   #show() {
     const denial = this.#denial();
     const list = {
-      items: denial ? [] : this.#items(),
+      items: denial ? [] : [...mergedRows(this.#pages).values()],
       status: this.#status(),
-      error: denial ?? this.#pages.find(({ error }) => error)?.error,
+      error: denial ?? this.#error(),
       fromCache: this.#pages.some(({ fromCache }) => fromCache),
       loadMore: this.loadMore,
     };

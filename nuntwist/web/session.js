@@ -10,7 +10,7 @@ import { checkRoom, operationsOf, Requests } from "./requests.js";
 import { State } from "./state.js";
 
 /** @import { NuntwistError } from "./errors.js" */
-/** @import { Settings, Status } from "./nuntwist.js" */
+/** @import { Problem, Settings, Status } from "./nuntwist.js" */
 /** @import { Call, StoredCall } from "./requests.js" */
 /** @import { Login, Users } from "./users.js" */
 /** @import { Watches } from "./watches.js" */
@@ -26,7 +26,7 @@ import { State } from "./state.js";
  * @property {() => void} onOtherUser A login has named another user, so the session must end.
  * @property {() => void} onTaken Another page has adopted the writes, so the session must end.
  * @property {(error: NuntwistError, isRefused: boolean) => void} onEnd
- * @property {(status: Status) => void} onStatus
+ * @property {(status: Status, problem?: Problem) => void} onStatus
  * @property {(call: Call) => void} onCall A call is about to be queued.
  * @property {() => void} onPending A pending write was added, changed or removed.
  * @property {(changes: any[]) => void} onChanges The node has sent changes.

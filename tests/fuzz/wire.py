@@ -18,6 +18,7 @@ from typing import Any
 
 from nuntwist.base.limits import Limits
 from nuntwist.net import websocket
+from nuntwist.net.busy_response import busy_response
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.websocket_frames import AT_ONCE, frame_size, read_small_frames
 from nuntwist.pipeline import fast_path
@@ -142,6 +143,7 @@ def inflate(data: bytes) -> None:
 
 def handshake(data: bytes) -> None:
     """Check that a WebSocket upgrade request gets the same response whole and in chunks."""
+    busy_response(data, had_origin=True)
     found = []
     with nothing_fails():
         for pieces in ([data], cut(data)):

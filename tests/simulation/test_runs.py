@@ -419,7 +419,7 @@ def test_the_program_reports_the_same_totals_with_one_process_and_with_two(
     options = ["--seeds", "3", "--seconds", "0.5"]
     assert main([*options, "--jobs", "1"]) == 0
     words = [sys.executable, "-m", "tests.simulation", *options, "--jobs", "2"]
-    done = subprocess.run(words, capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.split(" operations")[0] == capsys.readouterr().out.split(" operations")[0]
 

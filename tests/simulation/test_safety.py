@@ -13,6 +13,7 @@ import pytest
 from nuntwist.base.log_entry import SET
 from nuntwist.cluster.bully.election.bully import Bully
 from nuntwist.cluster.bully.election.states import ElectionState, Event
+from nuntwist.errors import CorruptData
 from tests.support.memory_nodes.faulty import FaultyFiles
 from tests.support.memory_sets.quiet_set import QuietSet
 
@@ -79,7 +80,10 @@ def a_write_after_a_failed_flush_survives_a_loss_of_power() -> bool:
     start()
     assert set_.ask(1, "use-db d t", "set k 1")[-1] == "ok \n"
     node.crash(power_lost=True)
-    start()
+    try:
+        start()
+    except CorruptData:
+        return False
     return set_.ask(1, "use-db d t", "get k")[-1] == "value 1\nok \n"
 
 

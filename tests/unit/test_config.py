@@ -117,6 +117,7 @@ def test_every_setting_reaches_its_field() -> None:
         "NUN_MAX_DATABASE_SIZE": "20M",
         "NUN_MAX_FILES_SIZE": "30M",
         "NUN_TOTAL_MEMORY": "9G",
+        "NUN_RESERVE_MEMORY_FOR": "caddy",
         "NUN_MAX_MEMORY": "3G",
         "NUN_TRUSTED_PROXIES": "10.0.0.7, 2001:db8::/32,unix",
         "NUN_WS_COMPRESSION": "off",

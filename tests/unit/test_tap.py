@@ -6,13 +6,15 @@ import io
 import os
 import sys
 import syslog
+from contextlib import closing
 from pathlib import Path
 from types import ModuleType
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.application.service import Application, IService, IServiceMaker, MultiService, Service
-from twisted.logger import ILogObserver
+from twisted.logger import ILogObserver, capturedLogs
 from twisted.plugin import IPlugin
 from twisted.python import usage
 from twisted.python.logfile import LogFile
@@ -298,3 +300,40 @@ def test_a_node_that_has_lost_access_to_python_does_not_start(
     with pytest.raises(tap.StartFailed, match="--chroot"):
         service.startService()
     assert not node.running
+
+
+def test_a_tac_file_warns_of_each_variable_that_it_does_not_follow(
+    made: list[FakeNode], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def warnings(config: NodeConfig) -> str:
+        with capturedLogs() as events:
+            tap.make_tac_service(config, arguments=["--logger=own"]).privilegedStartService()
+        return " ".join(event["warning"] for event in events)
+
+    variables = {"NUN_DURABILITY": "disk", "NUN_CLUSTER_SECRET": "hush", "NUN_PUBLIC_DIR": "dist"}
+    for name, text in (variables | {"NUN_MAX_LINE": "1024KiB", "NUN_URL": "http://a"}).items():
+        monkeypatch.setenv(name, text)
+    assert warnings(NodeConfig.from_environment(app="notes")) == ""
+    assert "NUN_DURABILITY" in warnings(NodeConfig.from_environment(durability="os"))
+    monkeypatch.setenv("NUN_WORKER", "2")
+    found = warnings(NodeConfig())
+    assert all(name in found and text not in found for name, text in variables.items())
+    assert "did you mean NUN_WORKERS" in found
+    assert "NUN_MAX_LINE" not in found
+
+
+@pytest.mark.parametrize("link", [None, os.symlink, os.link])
+def test_the_user_of_the_node_gets_the_log_file_unless_it_is_a_link(
+    made: list[FakeNode], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, link: Any
+) -> None:
+    owners = []
+    monkeypatch.setattr(os, "fchown", lambda descriptor, uid, gid: owners.append(uid))
+    monkeypatch.setattr(tap, "LineWriter", Mock())
+    monkeypatch.setattr(tap, "capture_python_logging", Mock())
+    if link is not None:
+        (tmp_path / "other").touch()
+        link(tmp_path / "other", tmp_path / "log")
+    with closing(LogFile.fromFullPath(str(tmp_path / "log"))) as file:
+        monkeypatch.setattr(tap, "log_stream", lambda twistd: file)
+        tap.make_tac_service(arguments=["--uid=3012"]).privilegedStartService()
+    assert owners == ([] if link else [3012])

@@ -34,6 +34,6 @@ export function ImageButton({ room }: { room: string }) {
 export function Picture({ message }: { message: string }) {
   const { data: url, loading } = useFileUrl(db, message);
   const isOnline = useOnline();
-  if (url) return <img className="picture" src={url} alt="Attachment" />;
+  if (url) return <img className="picture" src={url} alt="Attachment" loading="lazy" />;
   return <small className="picture">{loading && isOnline ? "Loading…" : "This image is not available."}</small>;
 }

@@ -42,7 +42,6 @@ DEFAULT_UPLOAD: Final = Rate(1 << 20, 60, "1MiB/minute")
 DEFAULT_GROWTH: Final = Rate(64 << 20, 3_600, "64MiB/hour")
 DEFAULT_MAX_BYTES: Final = 64 << 10
 DEFAULT_FILE_BYTES: Final = 10 << 20
-DEFAULT_FILE_QUOTA: Final = 1 << 30
 
 
 class FileRule(NamedTuple):
@@ -212,7 +211,8 @@ class Rules:
     :param upload: the rate at which one user may write bytes.
     :param growth: the rate at which the visitors of one address may increase the size of the stored
         data; None for no limit.
-    :param file_quota: the bytes of files that the visitors of one address may upload in a day.
+    :param file_quota: the bytes of files that the visitors of one address may upload in a day;
+        None for the default, which depends on the file store.
     :param superusers: a visitor who meets one of these conditions may do every action.
     :param banned: a visitor who meets one of these conditions may do no action.
     :param claims: the names of the JWT claims that ``require`` expressions can read.
@@ -238,7 +238,7 @@ class Rules:
         providers: Sequence[Provider] = (),
         *,
         growth: Rate | None = DEFAULT_GROWTH,
-        file_quota: int = DEFAULT_FILE_QUOTA,
+        file_quota: int | None = None,
         superusers: tuple[Condition, ...] = (),
         banned: tuple[Condition, ...] = (),
         claims: Sequence[str] = (),

@@ -18,7 +18,6 @@ from twisted.logger import Logger
 from nuntwist.access.rules.definitions import (
     ACTIONS,
     DEFAULT_FILE_BYTES,
-    DEFAULT_FILE_QUOTA,
     DEFAULT_GROWTH,
     DEFAULT_MAX_BYTES,
     DEFAULT_RATE,
@@ -158,7 +157,7 @@ def parse(text: str, is_stored: bool = False, *, allow_loopholes: bool = False) 
     anonymous = auth.get("anonymous", parse_rate)
     upload = auth.get("upload", _byte_rate)
     growth = auth.get("growth", _growth) or DEFAULT_GROWTH
-    file_quota = auth.get("file_quota", _size) or DEFAULT_FILE_QUOTA
+    file_quota = auth.get("file_quota", _size)
     providers = [
         _provider(*named_table, is_stored)
         for named_table in auth.table("providers").tables(16).items()

@@ -124,7 +124,8 @@ class TokenBuckets:
         name, wait = lack
         what = "a user may write" if name == upload else f'the rate for "{rule.template.text}" is'
         reason = f"{what} {costs[name][0].text}"
-        error = rule_error(rule, "call", reason, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
+        limit = "[auth] upload" if name == upload else "rate"
+        error = rule_error(rule, "call", reason, ErrorKind.RATE_LIMITED, limit, retry_after_ms=wait)
         raise CommandError(error)
 
     def spend_writes(
@@ -166,12 +167,15 @@ class TokenBuckets:
         what = "a user may write" if rule is None else f'the rate for "{rule.template.text}" is'
         rate, amount = costs[name]
         reason = f"{what} {rate.text}"
+        limit = "[auth] upload" if rule is None else "rate"
         about = rule or next(iter(counts))
         if wait is not None:
             raise CommandError(
-                rule_error(about, action, reason, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
+                rule_error(
+                    about, action, reason, ErrorKind.RATE_LIMITED, limit, retry_after_ms=wait
+                )
             )
         unit = "bytes" if rule is None else "such keys"
         reason += f", so one request cannot write {amount:,} {unit}: the limit is {rate.amount:,}"
-        error = rule_error(about, action, reason, ErrorKind.TOO_LARGE)
+        error = rule_error(about, action, reason, ErrorKind.TOO_LARGE, limit)
         raise CommandError(structs.replace(error, code=NEVER_FITS))

@@ -23,6 +23,7 @@ from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.base.log_entry import STAMP, VALUE, LogEntry, stamp_milliseconds
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import parsed, plain_field, without_strings
+from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.queries.array_index import LIMITS, MAX_ELEMENTS, is_array, items_of
 from nuntwist.database.queries.field_index import parsed_once, sort_key_of_fields
 from nuntwist.database.ranges import matched_by
@@ -132,7 +133,7 @@ def oversized_array(rule: KeyRule, key: bytes, text: bytes) -> Error | None:
 
 def _too_long(rule: KeyRule, action: str) -> CommandError:
     reason = f'the rules for "{rule.template.text}" allow {rule.max_bytes} bytes'
-    return CommandError(rule_error(rule, action, reason, ErrorKind.TOO_LARGE))
+    return CommandError(rule_error(rule, action, reason, ErrorKind.TOO_LARGE, "max_bytes"))
 
 
 class Meter:
@@ -170,7 +171,7 @@ class Meter:
                     self._steps += _INDEXING_STEPS * min(parts, MAX_ELEMENTS)
         if self._steps > STEPS_PER_BYTE * max(rule.max_bytes, DEFAULT_MAX_BYTES):
             reason = f'it would take too long to check this for "{rule.template.text}": send less'
-            raise CommandError(rule_error(rule, action, reason, ErrorKind.TOO_LARGE))
+            raise CommandError(rule_error(rule, action, reason, ErrorKind.TOO_LARGE, "max_bytes"))
 
 
 def _least_stored(sent: bytes) -> int:
@@ -234,7 +235,7 @@ def with_fields(
     # Skip counting when a visitor creates a key: the policy allows that only if none of the keys to
     # be counted exist, so all counts are zero.
     are_zero = old is None and not is_back_end
-    counts = dict.fromkeys(rule.counts, 0) if are_zero else _counts(rule, database, key)
+    counts = dict.fromkeys(rule.counts, 0) if are_zero else _counts(rule, database.key_index, key)
     return with_paths(text, fields | counts)
 
 
@@ -258,18 +259,18 @@ def recounted(rule: KeyRule, database: StoredDatabase, key: bytes) -> bytes | No
     text = database.value(key)
     if text is None:
         return None
-    counted = with_counts(rule, database, key, text)
+    counted = with_counts(rule, database.key_index, key, text)
     return None if counted is text else counted
 
 
-def with_counts(rule: KeyRule, database: StoredDatabase, key: bytes, text: bytes) -> bytes:
+def with_counts(rule: KeyRule, key_index: SortedIndex, key: bytes, text: bytes) -> bytes:
     """Return a key's JSON text with its count fields (such as a number of votes) brought up to
     date. If they are already current, or the text is not a JSON object, return the same bytes
     object."""
     value = parsed(text)
     stale = {
         path: count
-        for path, count in _counts(rule, database, key).items()
+        for path, count in _counts(rule, key_index, key).items()
         if first_obstacle(value, [path]) is None and not _has_count(value, path, count)
     }
     return with_paths(text, stale) if stale else text
@@ -286,9 +287,9 @@ def without_counts(rule: KeyRule, text: bytes) -> bytes:
     return without_paths(text, rule.counts) if isinstance(parsed(text), dict) else text
 
 
-def _counts(rule: KeyRule, database: StoredDatabase, key: bytes) -> dict[str, int]:
+def _counts(rule: KeyRule, key_index: SortedIndex, key: bytes) -> dict[str, int]:
     segments = key.split(b"/")
-    count = database.key_index.count
+    count = key_index.count
     return {
         name: count(matched_by(form.fill(segments) or b"")) for name, form in rule.counts.items()
     }

@@ -50,17 +50,20 @@ def rule_error(
     action: str,
     why: str = "",
     kind: ErrorKind = ErrorKind.FORBIDDEN,
+    limit: str = "",
     **more: str | int,
 ) -> Error:
     """Build the error for a refusal by the rules, with the template and the action as details.
 
     :param rule: None if no template matches.
     :param why: the message; by default it says that the action is not allowed.
+    :param limit: the setting that has refused; see :class:`~nuntwist.errors.Error`.
     """
     template = None if rule is None else rule.template.text
     about = f'"{template}"' if template else "keys that match no template"
     message = why or f"the rules do not allow {action} for {about}"
-    return Error(kind, message.encode(), details={"template": template, "action": action, **more})
+    details = {"template": template, "action": action, **more}
+    return Error(kind, message.encode(), details=details, limit=limit)
 
 
 def refuse_unbounded(rule: KeyRule, action: str) -> None:

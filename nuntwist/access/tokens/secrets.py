@@ -7,7 +7,7 @@ which deliberately takes tens of milliseconds and 16 MiB, so that stolen strings
 crack.
 
 Every wrong token costs a full scrypt run in a thread, so a client that sends wrong tokens could
-occupy all threads. :class:`HashQueue` therefore decides which check runs next. A matching token and
+occupy all threads. Addresses with few failed logins therefore go first. A matching token and
 hash are cached in memory as a keyed digest, so a client that reconnects is checked in microseconds.
 """
 
@@ -17,19 +17,19 @@ import base64
 import hashlib
 import hmac
 import re
-from bisect import insort_left
-from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
+from nuntwist.base.fair_limiter import FairLimiter, Overloaded
 from nuntwist.base.recent import Recent
-from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.errors import ALREADY_LOGGED, CommandError, Error, ErrorKind
 
 LENGTH: Final = 32
 """The length of the output of scrypt, in bytes."""
@@ -48,7 +48,9 @@ this high because all clients behind one address may reconnect at the same time.
 TOTAL: Final = 1_000
 """How many token checks may be queued for all addresses together."""
 TOO_MANY: Final = Error(
-    ErrorKind.RATE_LIMITED, b"too many logins are waiting: try again in a few seconds"
+    ErrorKind.RATE_LIMITED,
+    b"too many logins are waiting: try again in a few seconds",
+    limit=ALREADY_LOGGED,
 )
 
 V = TypeVar("V")
@@ -154,76 +156,6 @@ class Results(Generic[V]):
             result.callback(outcome)
 
 
-class Check(NamedTuple):
-    """A token check that waits for a thread.
-
-    :ivar rank: the number of recent failed logins plus queued checks from the same address. The
-        check with the lowest rank runs first.
-    :ivar work: starts the check in a thread.
-    :ivar done: fires with the result; fails with CommandError if the check is refused.
-    """
-
-    address: str
-    rank: float
-    work: Callable[[], Deferred[Any]]
-    done: Deferred[Any]
-
-
-class HashQueue:
-    """Shares the threads that check tokens fairly among client addresses.
-
-    A check's rank is the number of recent failures and queued checks from its address. The check
-    with the lowest rank runs next; among equal ranks, the newest. So the first login from an
-    address waits for only a few checks, however long the queue is. If the queue is full, the check
-    with the highest rank is refused.
-
-    :param threads: how many checks run at the same time.
-    """
-
-    def __init__(self, threads: int) -> None:
-        self._free = threads
-        self._waiting: list[Check] = []
-        self._counts: Counter[str] = Counter()
-
-    def add(
-        self, address: str, failures: float, work: Callable[[], Deferred[Any]]
-    ) -> Deferred[Any]:
-        """Add a check.
-
-        :param failures: recent failed logins from that address.
-        :param work: starts the check in a thread.
-        :return: fires with its result; fails with CommandError if it is refused.
-        """
-        count = self._counts[address]
-        if count >= PER_ADDRESS:
-            return fail(CommandError(TOO_MANY))
-        check = Check(address, failures + count, work, Deferred())
-        insort_left(self._waiting, check, key=lambda queued: queued.rank)
-        self._counts[address] += 1
-        if len(self._waiting) > TOTAL:
-            self._take(-1).done.errback(CommandError(TOO_MANY))
-        self._start()
-        return check.done
-
-    def _take(self, at: int) -> Check:
-        check = self._waiting.pop(at)
-        self._counts[check.address] -= 1
-        if not self._counts[check.address]:
-            del self._counts[check.address]
-        return check
-
-    def _start(self) -> None:
-        while self._free and self._waiting:
-            check = self._take(0)
-            self._free -= 1
-            check.work().addBoth(self._end).chainDeferred(check.done)
-
-    def _end(self, result: Any) -> Any:
-        self._free += 1
-        self._start()
-        return result
-
-
 class ScryptSecrets:
     """Hashes and checks the tokens of a node.
 
@@ -252,7 +184,7 @@ class ScryptSecrets:
         self._key = random_bytes(32)
         self.hash_of_no_token = _to_text(_HASH, log_n, random_bytes(16), random_bytes(LENGTH))
         self._right = Results[bool](REMEMBERED)
-        self._queue = HashQueue(threads)
+        self._limiter = FairLimiter(threads, TOTAL)
 
     def hash(self, secret: bytes) -> Deferred[bytes]:
         """Hash a secret; fires with the string to store."""
@@ -285,4 +217,13 @@ class ScryptSecrets:
         text = len(stored).to_bytes(4, "big") + stored + secret
         digest = hashlib.blake2b(text, key=self._key, digest_size=16).digest()
         check = partial(self._in_thread, check_secret, secret, stored)
-        return self._right.get(digest, lambda: self._queue.add(address, failures, check))
+
+        async def check_in_turn() -> bool:
+            # Each waiting check may be a guess that the login throttle has not counted yet.
+            waiting = self._limiter.waiting_from(address)
+            if waiting < PER_ADDRESS:
+                with suppress(Overloaded):
+                    return bool(await self._limiter.run(address, check, penalty=failures + waiting))
+            raise CommandError(TOO_MANY)
+
+        return self._right.get(digest, lambda: Deferred.fromCoroutine(check_in_turn()))

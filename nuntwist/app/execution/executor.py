@@ -82,9 +82,13 @@ class Executor:
         self.abandoned: set[Execution] = set()
         self.observers: list[Callable[[], object]] = []
 
+    def is_ready(self) -> bool:
+        """Whether there is a process in which tasks can start."""
+        return True
+
     def may_start(self, name: str) -> bool:
         """Whether a task with this ``name`` can start now."""
-        return self.count_abandoned(name) < MAX_ABANDONED
+        return self.is_ready() and self.count_abandoned(name) < MAX_ABANDONED
 
     def start(self, execution: Execution) -> None:
         """Start a task.

@@ -15,7 +15,7 @@ from nuntwist.base.limits import VISITOR_PERCENT
 from nuntwist.base.log_entry import INDEX, VALUE, LogEntry
 from nuntwist.database.database import JOB_PREFIX, JOBS_HELD_KEY, StoredDatabase
 from nuntwist.database.jobs import Header, header_of
-from nuntwist.errors import Error, ErrorKind, UsageError
+from nuntwist.errors import ALREADY_LOGGED, Error, ErrorKind, UsageError
 
 ADDRESS_PERCENT: Final = 10
 """The percentage of a database's limit of jobs that one IP address may fill."""
@@ -41,14 +41,16 @@ def check_room(limit: int, stored: int, of_address: int | None) -> Error | None:
     address_limit = max(1, limit * ADDRESS_PERCENT // 100)
     visitor_limit = limit * VISITOR_PERCENT // 100
     if stored > limit:
-        text = b"a database may store %d jobs: discard some with nun-db jobs" % limit
+        text = b"a database may store %d jobs" % limit
     elif of_address is not None and of_address > address_limit:
         text = b"one address may have %d stored jobs: wait until they have run" % address_limit
     elif of_address is not None and stored > visitor_limit:
         text = b"beyond %d stored jobs only back ends may schedule: wait" % visitor_limit
     else:
         return None
-    return Error(ErrorKind.TOO_LARGE, text + b", or raise NUN_MAX_JOBS")
+    if of_address is None:
+        text += b": discard some with nun-db jobs, or raise NUN_MAX_JOBS"
+    return Error(ErrorKind.TOO_LARGE, text, limit=ALREADY_LOGGED)
 
 
 def new_key() -> bytes:

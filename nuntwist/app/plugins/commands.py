@@ -117,7 +117,12 @@ class PluginCommands:
         given = None if value is None else json.decode(to_json(stored(value)))
         app = self.apps.get(selected(session).name)
         context = Context(
-            self.reads, session, staged, jobs=app.jobs if app else {}, is_command=True
+            self.reads,
+            session,
+            staged,
+            self.writer.validators,
+            jobs=app.jobs if app else {},
+            is_command=True,
         )
         returned = self.calls.call(plugin, command.run, context, key.decode(), given)
         text = None if returned is None else self.calls.call(plugin, stored_text, returned)

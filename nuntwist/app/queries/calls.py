@@ -19,12 +19,13 @@ from nuntwist.app.transactions.staged_writes import StagedWrites
 from nuntwist.base.time_limit import QUERY_SECONDS
 from nuntwist.database.json_values import to_json, to_text
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
+from nuntwist.operations.admin.refusals import Refusals
 from nuntwist.operations.common import selected
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.watches import INTERRUPTED, Watches
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.validators import PluginCalls
-from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.protocol.calls.results import Returned, Watching
 from nuntwist.protocol.jsonrpc.query_functions import window_name
 from nuntwist.sessions.query_results import QueryResult, QueryRun
@@ -48,6 +49,7 @@ class Queries:
     _reads: Reads
     _watches: Watches
     _calls: PluginCalls
+    _refusals: Refusals
 
     @operation(Needs.DATABASE, waits=True)
     def read_call(
@@ -101,7 +103,7 @@ class Queries:
             name=window,
             is_shared=shared is not None,
             function=name,
-            run=partial(self._run, function, arguments, is_watched=True),
+            run=partial(self._run_watched, function, arguments),
             totals=self._calls.counters.functions[database.name, "query", function.name],
             argument_bytes=len(arguments),
         )
@@ -139,6 +141,14 @@ class Queries:
         else:
             text = b"there is no such query: " + shorten(name.encode())
         raise CommandError(text, ErrorKind.NOT_FOUND)
+
+    def _run_watched(self, function: QueryFunction, arguments: bytes, session: Session) -> QueryRun:
+        run = self._run(function, arguments, session, is_watched=True)
+        if isinstance(run.outcome, Error) and run.outcome.kind is ErrorKind.TOO_LARGE:
+            # The client gets this error as a result, so no response records it.
+            call = Call("watch_call", arguments=(function.name.encode(),))
+            self._refusals.record(session, call, run.outcome)
+        return run
 
     def _run(
         self, function: QueryFunction, arguments: bytes, session: Session, is_watched: bool
@@ -185,7 +195,7 @@ class Queries:
         text = bytes(function.result.encode(returned))
         if len(text) > (limit := self._reads.limits.line):
             reason = f"the result of {function.name} is too long: the limit is {limit} bytes"
-            raise CommandError(reason.encode(), ErrorKind.TOO_LARGE)
+            raise CommandError(reason.encode(), ErrorKind.TOO_LARGE, limit="NUN_MAX_LINE")
         return to_json(to_text(text))
 
     def _call(

@@ -15,6 +15,7 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.app.queries.pages import MAX_GROWTH, ItemT, PageOptions, PageRequest, ResultPage
 from nuntwist.app.transactions.read_context import ReadContext
 from nuntwist.base.log_entry import VALUE, LogEntry
+from nuntwist.base.time_limit import QUERY_REMEDY
 from nuntwist.client.calls.arguments import check_fields
 from nuntwist.client.calls.options import comparable_options
 from nuntwist.database.json_values import key_of, to_json
@@ -57,6 +58,8 @@ class QueryContext(ReadContext):
     It may read all keys, and cannot write. The function runs again when anything that it has read
     changes. In a shared query, ``user``, ``roles``, ``claims`` and ``require`` raise ValueError.
     """
+
+    _remedy = QUERY_REMEDY
 
     def __init__(
         self, reads: Reads, session: Session, staged: StagedWrites, recording: Recording
@@ -105,6 +108,7 @@ class QueryContext(ReadContext):
         if len(names) > max_rows:
             del names[page.size :]
             result.end = cursors.encrypt(names[-1])
+        result.scanned = len(names)
         self._charge_read(keys=len(names) or 1)
         for name in names:
             stored_key = selection.sorted_index.key_of(name)

@@ -48,8 +48,11 @@ class ResultPage(Generic[ItemT]):
     :ivar items: the items, in the order of the query.
     :ivar ids: an opaque id for each item, by which a client recognises a row in another page.
     :ivar end: the cursor at which the page ends; empty at the end of the list.
+    :ivar scanned: the number of rows in the page, including those that were left out. A client
+        joins two pages only if it knows that they are small.
     """
 
     items: list[ItemT]
     ids: list[str]
     end: str
+    scanned: int | None = None

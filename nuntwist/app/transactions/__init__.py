@@ -10,5 +10,6 @@ retried like any other write.
 - ``fatal_calls``    refuses the retry of a call that has ended the process
 - ``generated_keys`` the keys of ``context.add``
 - ``staged_writes``  the writes of a context that are not applied yet
+- ``own_writes``     what the reads of that context see of those writes
 - ``node_fields``    the owner, the creation time and the file after several writes of one key
 """

@@ -97,7 +97,8 @@ class Functions:
         costs = self._writer.buckets.spend_call(policy, rule, min(len(arguments), maximum))
         if len(arguments) > maximum:
             reason = f'the rules for "{rule.template.text}" allow {maximum} bytes of arguments'
-            raise CommandError(rule_error(rule, "call", reason, ErrorKind.TOO_LARGE))
+            limit = "max_bytes" if maximum == rule.max_bytes else "[auth] upload"
+            raise CommandError(rule_error(rule, "call", reason, ErrorKind.TOO_LARGE, limit))
         return costs
 
     @operation(Needs.ADMIN | Needs.DATABASE, writes=True)
@@ -135,7 +136,9 @@ class Functions:
     ) -> Written | Error:
         app = self.apps.get(selected(session).name)
         staged = StagedWrites(self._reads, session, Author.of(session))
-        context = Context(self._reads, session, staged, jobs=app.jobs if app else {})
+        context = Context(
+            self._reads, session, staged, self._writer.validators, jobs=app.jobs if app else {}
+        )
 
         def invoke() -> object:
             try:
@@ -174,7 +177,7 @@ class Functions:
         staged = StagedWrites(self._reads, session, author)
         database = selected(session).name
         jobs = self.apps[database].jobs
-        context = Context(self._reads, session, staged, jobs=jobs)
+        context = Context(self._reads, session, staged, self._writer.validators, jobs=jobs)
         self.fatal_calls.begin(database, function.name, arguments)
         try:
             returned = self._calls.call(

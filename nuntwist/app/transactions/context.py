@@ -7,20 +7,20 @@ from collections.abc import Callable, Mapping
 from secrets import token_hex
 from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack
 
+from twisted.logger import Logger
+
 from nuntwist.access.policy import Action, Principal
 from nuntwist.app.jobs import records
 from nuntwist.app.jobs.definitions import Job
 from nuntwist.app.transactions.generated_keys import GENERATOR
 from nuntwist.app.transactions.read_context import MAX_READS, ReadContext
-from nuntwist.base.log_entry import SET, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.client.calls.arguments import check_fields, check_value
 from nuntwist.client.calls.options import require_object
 from nuntwist.client.values import encode
 from nuntwist.client.values.unset import encode_patch
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.database.json_values import key_of, version_of
-from nuntwist.database.key_index import SortedIndex
-from nuntwist.database.queries.overlay import IndexOverlay
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import NOT_MET, CommandError, Error, ErrorKind, UsageError
 from nuntwist.operations.writes.write_kinds import KINDS
@@ -29,6 +29,7 @@ from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, StagedSet, Wr
 if TYPE_CHECKING:
     from nuntwist.app.transactions.staged_writes import StagedWrites
     from nuntwist.operations.reads import Reads
+    from nuntwist.operations.writes.validators import Validators
     from nuntwist.sessions.session import Session
 
 REPEAT_MS: Final = 100
@@ -41,6 +42,7 @@ _BUILDING: Final = Error(
     retry=True,
     details={"retry_after_ms": REPEAT_MS},
 )
+_logger = Logger()
 
 
 class ContextConditions(TypedDict, total=False):
@@ -81,22 +83,22 @@ class Context(ReadContext):
         reads: Reads,
         session: Session,
         staged: StagedWrites,
+        validators: Validators,
         jobs: Mapping[str, Job],
         is_command: bool = False,
     ) -> None:
         super().__init__(reads, session, staged)
         self.principal = session.identity.principal
-        self.now = int(reads.clock.wall() * 1000)
+        self._time = reads.clock.wall()
+        self.now = int(self._time * 1000)
         # In a plugin's command, `get`, `set` and `remove` accept any amount of data, and a key that
         # ends in `/*`, which a classic client can name.
         self._is_command = is_command
+        self._validators = validators
         self._jobs = jobs
         # How many stored jobs this call adds for each address; negative if it removes them.
         self._added_jobs = Counter[str]()
         self._written_bytes = 0
-        # The key of each write so far, and a view with those writes of each queried index.
-        self._write_order: list[bytes] = []
-        self._overlays: dict[SortedIndex, IndexOverlay] = {}
 
     def set(
         self,
@@ -151,7 +153,10 @@ class Context(ReadContext):
         require_object("members", members, patch)
         compute = KINDS["merge"].compute
         assert compute is not None
-        merged = compute(self._read(name), Write("json", "merge", name, bytes(patch)))
+        # Merge into the value as it was written, which may ask to keep the time of the last update.
+        earlier = self._staged.writes.get(name)
+        current = self._read(name) if earlier is None else self._charged(earlier.value)
+        merged = compute(current, Write("json", "merge", name, bytes(patch)))
         keep_ttl = options.get("keep_ttl") is not False
         self._set(name, merged, options, keep_ttl=keep_ttl, patch=bytes(patch))
 
@@ -243,8 +248,16 @@ class Context(ReadContext):
             stored=len(jobs) + self._added_jobs.total(),
             of_address=jobs.by_address[address] + self._added_jobs[address] if address else None,
         )
-        if refusal is not None:
-            self._staged.abort(refusal)
+        if refusal is None:
+            return
+        if jobs.refusal_log.add(self._reads.clock.seconds()):
+            _logger.warn(
+                "new jobs of the database {name} are refused ({reason}); raise NUN_MAX_JOBS, or"
+                " discard some with nun-db jobs",
+                name=self._database.name.decode(),
+                reason=refusal.text,
+            )
+        self._staged.abort(refusal)
 
     def _address_of_job(self, stored_key: bytes) -> str | None:
         """Return the address that has scheduled a job: empty for a back end, None without a job."""
@@ -266,23 +279,12 @@ class Context(ReadContext):
         self, pattern: str, params: dict[str, Any], limit: int
     ) -> tuple[Selection, list[bytes]]:
         selection = self._select(pattern, params)
-        if self._write_order:
-            selection.sorted_index = self._with_own_writes(selection.sorted_index)
+        if self._staged.writes:
+            selection.sorted_index = self._staged.index_for(selection, self._validators)
         return selection, selection.names(limit) if limit else []
 
-    def _with_own_writes(self, stored: SortedIndex) -> IndexOverlay:
-        if stored not in self._overlays:
-            self._overlays[stored] = IndexOverlay(stored)
-        overlay = self._overlays[stored]
-        for key in self._write_order[overlay.write_count :]:
-            overlay.write(key, self._database.value(key), self._staged.writes[key].value)
-        return overlay
-
     def _find(self, key: bytes) -> LogEntry | None:
-        write = self._staged.writes.get(key)
-        if write is None:
-            return super()._find(key)
-        return write.value, 0, 0, 0, SET, self._database.number, key
+        return self._staged.find(key)
 
     def _select(self, pattern: str, params: dict[str, Any]) -> Selection:
         selection = self._find_index(pattern, params, keys_at_once=MAX_READS)
@@ -329,14 +331,13 @@ class Context(ReadContext):
             keep_ttl=keep_ttl,
             owner=options.get("owner"),
             patch=patch,
+            time=self._time,
         )
         self._stage(write)
 
     def _stage(self, write: Write) -> None:
         earlier = self._staged.writes.get(write.key)
         self._staged.add(write)
-        if type(write) is not JobWrite:
-            self._write_order.append(write.key)
         self._written_bytes += len(write.value or b"")
         if earlier is not None:
             self._written_bytes -= len(earlier.value or b"")

@@ -44,6 +44,7 @@ class ReadContext:
     """
 
     _is_command = False
+    _remedy = "use a limit, or leave the work to a job"
 
     def __init__(self, reads: Reads, session: Session, staged: StagedWrites) -> None:
         self._reads = reads
@@ -192,7 +193,9 @@ class ReadContext:
         return key_of(key)
 
     def _read(self, key: bytes) -> bytes | None:
-        text = self._staged.text_of(key)
+        return self._charged(self._staged.text_of(key))
+
+    def _charged(self, text: bytes | None) -> bytes | None:
         if not self._is_command:
             self._charge_read(keys=1, size=len(text or b""))
         return text
@@ -206,5 +209,5 @@ class ReadContext:
             self._exceed(f"read {maximum:,} bytes")
 
     def _exceed(self, limit: str) -> NoReturn:
-        text = f"a function may {limit} in one call: use a limit, or leave the work to a job"
+        text = f"a function may {limit} in one call: {self._remedy}"
         self._staged.abort(Error(ErrorKind.TOO_LARGE, text.encode()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Final, Literal, NoReturn, TypeAlias
 
 from msgspec import structs
@@ -9,16 +10,20 @@ from msgspec import structs
 from nuntwist.access.policy import Action
 from nuntwist.access.rules.visitor_policy import Attempt, VisitorPolicy, rule_error
 from nuntwist.app.transactions.node_fields import carry_node_fields
-from nuntwist.base.log_entry import VALUE
+from nuntwist.app.transactions.own_writes import UNKNOWN_ORDER, OwnWrites
+from nuntwist.base.log_entry import SET, VALUE, LogEntry
 from nuntwist.client.values.dropped_fields import TypedReads
 from nuntwist.database.json_values import key_of, to_json
+from nuntwist.database.key_index import SortedIndex
+from nuntwist.database.queries.query import Selection
 from nuntwist.errors import DENIED, CommandError, Error, UsageError
 from nuntwist.operations.common import selected
 from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.plan import Author
+from nuntwist.operations.writes.validators import Validators
 from nuntwist.operations.writes.writer import Writer
-from nuntwist.protocol.calls.requests import StagedSet, Write
+from nuntwist.protocol.calls.requests import JobWrite, StagedSet, Write
 from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
 
@@ -59,15 +64,36 @@ class StagedWrites:
         self.author = author
         self.job_run = session.identity.job_run
 
+    @cached_property
+    def own_writes(self) -> OwnWrites:
+        """The writes as the call reads them."""
+        return OwnWrites(self.author, self.database)
+
+    def find(self, key: bytes) -> LogEntry | None:
+        """Return the entry that a key would have after the writes so far; None if it has none."""
+        if key not in self.own_writes:
+            return self._reads.get(self._session, key)
+        # A key of which only the counts have changed may have expired.
+        if key not in self.writes and self._reads.get(self._session, key) is None:
+            return None
+        value = self.own_writes.value_of(key)
+        return None if value is None else (value, 0, 0, 0, SET, self.database.number, key)
+
+    def index_for(self, selection: Selection, validators: Validators) -> SortedIndex:
+        """Return the index of a query as it would be after the writes so far. Abort the call if the
+        place of one of those writes is known only at the commit."""
+        if not self.own_writes.is_order_known(selection, validators):
+            self.abort(UNKNOWN_ORDER)
+        return self.own_writes.view_of(selection.sorted_index)
+
     def text_of(self, key: bytes) -> bytes | None:
         """Return the value of a key as JSON text; None if it has none.
 
         :raise CommandError: if the call may not read the key.
         """
-        if key in self.writes:
-            return self.writes[key].value
-        self.author.policy.check(Action.READ, key)
-        entry = self._reads.get(self._session, key)
+        if key not in self.writes:
+            self.author.policy.check(Action.READ, key)
+        entry = self.find(key)
         return None if entry is None else to_json(entry[VALUE] or b"")
 
     def add(self, write: Write) -> None:
@@ -87,6 +113,8 @@ class StagedWrites:
             if write.ttl_ms is None:
                 write.ttl_ms = earlier.ttl_ms
         self.writes[write.key] = write
+        if type(write) is not JobWrite:
+            self.own_writes.record(write)
 
     def require(self, action: str, key: str) -> None:
         """Raise an error unless the calling session itself may perform an action on a key; see

@@ -1,8 +1,9 @@
-"""The commands ``nun-db accounts backup`` and ``restore``. They need neither the optional
-dependencies ``nuntwist[accounts]`` nor a running accounts server.
+"""The commands ``nun-db accounts backup`` and ``restore``. They need no running accounts server,
+and on SQLite no optional dependencies.
 
 A backup is a ZIP file with a consistent copy of the SQLite database and with the file ``secret``,
 from which the key that signs the tokens is derived. The checksums of the ZIP format detect damage.
+Accounts in PostgreSQL are converted to and from the same format.
 """
 
 from __future__ import annotations
@@ -13,21 +14,22 @@ import sqlite3
 import tempfile
 import time
 import zlib
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import IO, Final
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 
 import click
 
-from nuntwist.accounts.config import PENDING
+from nuntwist.accounts.config import PENDING, SQLITE_FILE, PostgresLocation
+from nuntwist.cli.accounts import store
 from nuntwist.cli.archive_files import STANDARD, file_errors, reading, scratch_directory, writing
 from nuntwist.cli.output import CliError, printable, say, shown
 from nuntwist.storage.data_directory import flush_to_disk, sync_directory
 
 _SECRET: Final = "secret"
-DATABASE: Final = "accounts.sqlite3"
-_FILES: Final = (_SECRET, DATABASE)
+_FILES: Final = (_SECRET, SQLITE_FILE)
 _CHUNK_BYTES: Final = 1 << 20
 _DAMAGE: Final = (BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError)
 """What ``zipfile`` raises for a damaged file, depending on where the damage is."""
@@ -37,28 +39,35 @@ _DAMAGE: Final = (BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, Valu
 @click.argument("file")
 @click.option("--force", is_flag=True, help="Replace FILE if it exists")
 def backup(file: str, force: bool) -> None:
-    """Copy the accounts in the directory ACCOUNTS_DATA into FILE. The server may be running.
+    """Copy the accounts into FILE. The server may be running.
 
     FILE may be - or s3://BUCKET/KEY. Keep it secret: whoever has it can sign in as any user.
     """
-    copy_accounts(data_directory(), file, force)
+    copy_accounts(store.find(), file, force)
 
 
-def copy_accounts(data: Path, file: str, force: bool) -> None:
-    """Write a backup of the accounts in the directory ``data``, or raise CliError.
+def copy_accounts(source: Path | PostgresLocation, file: str, force: bool) -> None:
+    """Write a backup of the accounts in a directory or in PostgreSQL, or raise CliError.
 
     :param force: whether to replace an existing ``file``.
     """
-    with file_errors(str(data)):
-        names = os.listdir(data)
-    if not set(_FILES) <= set(names):
-        raise CliError(printable(f"{data} has no data of an accounts server."))
+    if isinstance(source, PostgresLocation):
+        store.existing_schema(source)
+    else:
+        with file_errors(str(source)):
+            names = os.listdir(source)
+        if not set(_FILES) <= set(names):
+            raise CliError(printable(f"{source} has no data of an accounts server."))
     with writing(file, force) as write, ExitStack() as cleanup:
         with file_errors("a temporary file"):
             temporary = cleanup.enter_context(tempfile.TemporaryDirectory(dir=scratch_directory()))
-            archive = _make_archive(data, Path(temporary))
-        with archive.open("rb") as source:
-            while chunk := source.read(_CHUNK_BYTES):
+            if isinstance(source, PostgresLocation):
+                _export(source, Path(temporary))
+            else:
+                _copy_files(source, Path(temporary))
+            archive = _pack(Path(temporary))
+        with archive.open("rb") as packed:
+            while chunk := packed.read(_CHUNK_BYTES):
                 write(chunk)
     if file != STANDARD:
         say(f"Copied the accounts into {shown(file)}.")
@@ -67,11 +76,16 @@ def copy_accounts(data: Path, file: str, force: bool) -> None:
 @click.command()
 @click.argument("file")
 def restore(file: str) -> None:
-    """Restore the backup FILE into the directory ACCOUNTS_DATA, which must be empty or missing.
+    """Restore the backup FILE into an empty ACCOUNTS_DATA, or an unused schema of PostgreSQL.
 
     Stop the accounts server first. FILE may be - or s3://BUCKET/KEY.
     """
-    data = data_directory()
+    data = store.find()
+    if isinstance(data, PostgresLocation):
+        with file_errors("a temporary file"), unpacked(file) as directory:
+            import_into(data, directory, may_replace=lambda: False)
+        say(f"Restored the accounts into {data}.")
+        return
     with file_errors(str(data)):
         if not data.is_dir():
             data.mkdir(mode=0o700)
@@ -84,6 +98,32 @@ def restore(file: str) -> None:
                 os.rename(Path(temporary, name), data / name)
         sync_directory(str(data))
     say(printable(f"Restored the accounts into {data}."))
+
+
+@contextmanager
+def unpacked(file: str) -> Iterator[Path]:
+    """Yield a temporary directory with the files of a backup, or raise CliError."""
+    with tempfile.TemporaryDirectory(dir=scratch_directory()) as directory:
+        unpack(file, Path(directory), os.stat(directory))
+        yield Path(directory)
+
+
+def import_into(target: PostgresLocation, directory: Path, may_replace: Callable[[], bool]) -> None:
+    """Copy an unpacked backup into PostgreSQL, completely or not at all; or raise CliError.
+
+    :param may_replace: returns whether to discard the accounts that are there.
+    """
+    secret = (directory / _SECRET).read_text(errors="replace")
+    schema = store.schema_at(target)
+    schema.check_connection()
+    with store.django_on(target, backup_file=directory / SQLITE_FILE):
+        from nuntwist.accounts.transfer import import_accounts
+
+        if not import_accounts(schema, secret, may_replace):
+            raise CliError(
+                f"There are accounts in {target} already: choose another NUN_SET_NAME, or stop"
+                " their servers and drop that schema."
+            )
 
 
 def unpack(file: str, directory: Path, owner: os.stat_result) -> None:
@@ -119,30 +159,34 @@ def switch_to_pending(data: Path) -> Path:
     return previous
 
 
-def data_directory() -> Path:
-    """Return the directory that ``ACCOUNTS_DATA`` names, or raise CliError if it is not set."""
-    if not os.environ.get("ACCOUNTS_DATA"):
-        raise CliError("Set ACCOUNTS_DATA to the directory of the accounts server's data.")
-    return Path(os.environ["ACCOUNTS_DATA"])
+def _export(source: PostgresLocation, temporary: Path) -> None:
+    """Write the files of a backup of PostgreSQL into a temporary directory."""
+    with store.django_on(source, backup_file=temporary / SQLITE_FILE):
+        from nuntwist.accounts.transfer import export_accounts
+
+        (temporary / _SECRET).write_text(export_accounts())
 
 
-def _make_archive(data: Path, temporary: Path) -> Path:
-    """Write a backup of a data directory into a temporary directory, and return its path."""
+def _copy_files(data: Path, temporary: Path) -> None:
+    """Write the files of a backup of a data directory into a temporary directory."""
     try:
         with (
-            closing(sqlite3.connect(data / DATABASE)) as database,
-            closing(sqlite3.connect(temporary / DATABASE)) as copy,
+            closing(sqlite3.connect(data / SQLITE_FILE)) as database,
+            closing(sqlite3.connect(temporary / SQLITE_FILE)) as copy,
         ):
             database.backup(copy)
             (verdict,) = copy.execute("PRAGMA quick_check(1)").fetchone()
     except sqlite3.Error as error:
-        raise CliError(printable(f"{data / DATABASE} cannot be copied: {error}.")) from None
+        raise CliError(printable(f"{data / SQLITE_FILE} cannot be copied: {error}.")) from None
     # Fail if the copy is damaged. Otherwise the scheduled backups would gradually replace the
     # older, intact backups with damaged ones.
     if verdict != "ok":
-        raise CliError(printable(f"{data / DATABASE} is damaged: restore an earlier backup."))
+        raise CliError(printable(f"{data / SQLITE_FILE} is damaged: restore an earlier backup."))
     with file_errors(str(data / _SECRET)):
         shutil.copyfile(data / _SECRET, temporary / _SECRET)
+
+
+def _pack(temporary: Path) -> Path:
     path = temporary / "backup.zip"
     with ZipFile(path, "w", ZIP_DEFLATED) as archive:
         for name in _FILES:

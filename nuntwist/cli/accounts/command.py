@@ -4,11 +4,13 @@
 from __future__ import annotations
 
 import os
+import sys
 
 import click
 
+from nuntwist.accounts.config import MALLOC_VARIABLES, postgres_location
 from nuntwist.cli.accounts.backup import backup, restore
-from nuntwist.cli.accounts.extra import require_extra
+from nuntwist.cli.accounts.extra import require_extra, require_postgres_extra
 from nuntwist.cli.accounts.listing import list_accounts
 from nuntwist.cli.accounts.password import set_password
 
@@ -24,11 +26,19 @@ from nuntwist.cli.accounts.password import set_password
 def accounts(context: click.Context, app: str | None) -> None:
     """Run the accounts server, which signs visitors in with a code, a password, GitHub or Google.
 
-    Its settings are the environment variables that begin with ACCOUNTS_.
+    Its settings are the environment variables that begin with ACCOUNTS_. The accounts are in
+    ACCOUNTS_DATA or ACCOUNTS_POSTGRES_URL. Without these, the subcommands use the accounts of
+    nun-db serve, in NUN_OPLOG or NUN_DBS_DIR.
     """
     if context.invoked_subcommand is not None:
         return
     require_extra()
+    if postgres_location(os.environ):
+        require_postgres_extra()
+    if MALLOC_VARIABLES.keys() - os.environ.keys():
+        # Start this command again, so that glibc reads the variables.
+        command = [sys.executable, *sys.orig_argv[1:]]
+        os.execve(sys.executable, command, os.environ | MALLOC_VARIABLES)
     if app is not None:
         os.environ["NUN_APP"] = app
     from nuntwist.accounts.server import serve

@@ -1,44 +1,41 @@
-"""``nun-db accounts list``. It reads the SQLite file, so it needs none of the server's settings
-except ``ACCOUNTS_DATA``, and no running server."""
+"""``nun-db accounts list``. It reads the database itself, so it needs no running server, and
+only the settings that say where the accounts are."""
 
 from __future__ import annotations
 
 import sqlite3
 from contextlib import closing
-from typing import Final
+from pathlib import Path
+from typing import Any, Final
 
 import click
 
-from nuntwist.cli.accounts.backup import DATABASE, data_directory
+from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation
+from nuntwist.cli.accounts import store
 from nuntwist.cli.output import CliError, printable, say_json, say_table
 
 _FIELDS: Final = ("user", "email", "created", "last_sign_in")
 # The join omits unfinished sign-ins, which have no identity, and deleted accounts, which have no
 # user.
 _QUERY: Final = """
-    SELECT identity.id, user.email,
-        strftime('%Y-%m-%dT%H:%M:%SZ', user.date_joined),
-        strftime('%Y-%m-%dT%H:%M:%SZ', user.last_login)
-    FROM accounts_identity AS identity JOIN auth_user AS user ON user.id = identity.user_id
-    ORDER BY user.email
+    SELECT accounts_identity.id, email, {created}, {last_sign_in}
+    FROM accounts_identity JOIN auth_user ON auth_user.id = user_id
+    ORDER BY email
 """
+_SQLITE_TIME: Final = "strftime('%Y-%m-%dT%H:%M:%SZ', {})"
+_POSTGRES_TIME: Final = """to_char({} AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"')"""
 
 
 @click.command("list")
 @click.argument("text", default="")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object for each account")
 def list_accounts(text: str, as_json: bool) -> None:
-    """List the accounts in ACCOUNTS_DATA, or those with the user id TEXT or TEXT in their address.
+    """List the accounts, or those with the user id TEXT or TEXT in their address.
 
     The server may be running. Guests are not stored, so they are not listed.
     """
-    path = data_directory().absolute() / DATABASE
-    try:
-        # This mode creates no database. Unlike "ro", it leaves no temporary files behind.
-        with closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", uri=True)) as database:
-            rows = database.execute(_QUERY).fetchall()
-    except sqlite3.Error as error:
-        raise CliError(printable(f"{path} cannot be read: {error}.")) from None
+    data = store.find()
+    rows = _read_postgres(data) if isinstance(data, PostgresLocation) else _read_sqlite(data)
     accounts = []
     for identity, email, created, last_sign_in in rows:
         user = f"account:{identity}"
@@ -51,3 +48,25 @@ def list_accounts(text: str, as_json: bool) -> None:
             say_json(dict(zip(_FIELDS, account, strict=True)))
     else:
         say_table(("USER", "EMAIL", "CREATED", "LAST SIGN-IN"), accounts)
+
+
+def _query(time_format: str) -> str:
+    created = time_format.format("date_joined")
+    last_sign_in = time_format.format("last_login")
+    return _QUERY.format(created=created, last_sign_in=last_sign_in)
+
+
+def _read_sqlite(directory: Path) -> list[Any]:
+    path = directory.absolute() / SQLITE_FILE
+    try:
+        # This mode creates no database. Unlike "ro", it leaves no temporary files behind.
+        with closing(sqlite3.connect(f"{path.as_uri()}?mode=rw", uri=True)) as database:
+            return database.execute(_query(_SQLITE_TIME)).fetchall()
+    except sqlite3.Error as error:
+        raise CliError(printable(f"{path} cannot be read: {error}.")) from None
+
+
+def _read_postgres(location: PostgresLocation) -> list[Any]:
+    with store.existing_schema(location).connection() as connection:
+        connection.execute(f"SET search_path = {location.schema}")
+        return connection.execute(_query(_POSTGRES_TIME)).fetchall()

@@ -1,5 +1,5 @@
-"""``nun-db accounts set-password``. It writes to the SQLite file through Django, so it needs none
-of the server's settings except ``ACCOUNTS_DATA``, and no running server."""
+"""``nun-db accounts set-password``. It writes to the database through Django, so it needs no
+running server, and only the settings that say where the accounts are."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import sys
 
 import click
 
-from nuntwist.cli.accounts.backup import DATABASE, data_directory
-from nuntwist.cli.accounts.extra import require_extra
+from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation
+from nuntwist.cli.accounts import store
 from nuntwist.cli.output import CliError, printable, say
 
 MAX_LINE = 4096
@@ -19,43 +19,29 @@ MAX_LINE = 4096
 @click.argument("email")
 @click.option("--create", is_flag=True, help="Create the account if it does not exist")
 def set_password(email: str, create: bool) -> None:
-    """Set the password of the account EMAIL in ACCOUNTS_DATA, and end its sessions.
+    """Set the password of the account EMAIL, and end its sessions.
 
     The password is asked for, or read from standard input. The server may be running, and accepts
     passwords if it has ACCOUNTS_PASSWORDS=on.
     """
-    require_extra()
-    path = data_directory() / DATABASE
-    if not os.access(path, os.W_OK):
+    data = store.find()
+    if isinstance(data, PostgresLocation):
+        store.existing_schema(data)
+    elif not os.access(data / SQLITE_FILE, os.W_OK):
         remedy = "Check ACCOUNTS_DATA and your rights, or start the server once."
-        raise CliError(printable(f"{path} is missing or not writable. {remedy}"))
-    _set_up_django()
-    from django.core.exceptions import ValidationError
-    from django.db import DatabaseError, connection
+        raise CliError(printable(f"{data / SQLITE_FILE} is missing or not writable. {remedy}"))
+    with store.django_on(data):
+        from django.core.exceptions import ValidationError
 
-    from nuntwist.accounts.passwords import set_as_operator
+        from nuntwist.accounts.passwords import set_as_operator
 
-    try:
-        set_as_operator(email, _read_password, create=create)
-    except ValidationError as error:
-        raise CliError(printable(" ".join(error.messages))) from None
-    except UnicodeError:
-        raise CliError("The address and the password must be UTF-8.") from None
-    except DatabaseError as error:
-        raise CliError(printable(f"{path} cannot be changed: {error}.")) from None
-    finally:
-        connection.close()
+        try:
+            set_as_operator(email, _read_password, create=create)
+        except ValidationError as error:
+            raise CliError(printable(" ".join(error.messages))) from None
+        except UnicodeError:
+            raise CliError("The address and the password must be UTF-8.") from None
     say(printable(f"The password of {email} is set."))
-
-
-def _set_up_django() -> None:
-    import django
-
-    os.environ["DJANGO_SETTINGS_MODULE"] = "nuntwist.accounts.settings"
-    # These settings are required, but this command serves no page and sends no mail.
-    os.environ["ACCOUNTS_ORIGIN"] = "http://localhost"
-    os.environ["ACCOUNTS_MAIL"] = "print"
-    django.setup()
 
 
 def _read_password() -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 from dataclasses import replace
 from pathlib import Path
@@ -10,14 +11,16 @@ import click
 
 from nuntwist import client
 from nuntwist.access.rules import parser
+from nuntwist.base.addresses import is_postgresql
+from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.admin import report_invalid_values, warn_of_change, warn_of_rules
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.functions import load_functions
 from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.app.release_check import check_release
 from nuntwist.cli.classic_client import RemoteNode
-from nuntwist.cli.output import printable, remark, say
-from nuntwist.cli.python_client import admin, client_errors
+from nuntwist.cli.output import CliError, printable, remark, say
+from nuntwist.cli.python_client import admin, client_errors, sentence
 from nuntwist.cli.rule_lines import check_rules
 from nuntwist.server.app_folder import RULES_FILE
 
@@ -35,9 +38,18 @@ def apply(node: RemoteNode, folder: Path, name: str, check: bool, initial: bool)
 
     With --check, change nothing, and exit with 1 if a stored value does not fit the schemas in DIR
     or a stored job does not fit its functions. This loads .env and the functions.
+
+    With NUN_OPLOG=postgresql://..., this succeeds without a node if the replica set has no data
+    yet, so it can be the release command of the first deployment too.
     """
     text = checked_rules(folder)
     with client_errors():
+        if _is_first_deployment(node):
+            check_rules(RULES_FILE, text)
+            if check:
+                load_functions(folder)
+            say("The first instance will store the rules.")
+            return
         # Use the longer timeout, because the node reads every stored value to check it against the
         # rules.
         calls = admin(replace(node, timeout=node.step_timeout), node.urls)
@@ -51,6 +63,35 @@ def apply(node: RemoteNode, folder: Path, name: str, check: bool, initial: bool)
             )
         elif not store_rules(calls, name, text):
             say(f"The rules of {printable(name)} are up to date.")
+
+
+def _is_first_deployment(node: RemoteNode) -> bool:
+    """Whether no node responds, and PostgreSQL shows that the replica set has no data.
+
+    :raise NodeError: if no node responds, and the replica set has data or cannot be read.
+    """
+    if not is_postgresql(os.environ.get("NUN_OPLOG", "")):
+        return False
+    try:
+        admin(node, node.urls).status()
+    except client.Unavailable as error:
+        unreachable = sentence(error)
+    else:
+        return False
+    require_postgres_extra()
+    from nuntwist.cli.serve.stored_set import StoredSet
+
+    with StoredSet.from_environment() as stored:
+        if stored.is_restoring():
+            raise CliError(f"The restore into {stored} is unfinished: repeat nun-db restore-app.")
+        if stored.has_data():
+            raise CliError(
+                f"{unreachable} There is data in {stored}, so only a running instance can check and"
+                " store the rules. Set NUN_URL to the application's URL, or start an instance"
+                " without this command first."
+            )
+        say(printable(f"No node responds at {node.host}, and {stored} has no data yet."))
+    return True
 
 
 def _refuse_new_loopholes(calls: client.Admin, name: str, text: str) -> None:

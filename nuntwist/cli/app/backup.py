@@ -22,7 +22,11 @@ from zipfile import BadZipFile, ZipFile
 
 import click
 
+from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation, postgres_location
+from nuntwist.base.addresses import is_postgresql
 from nuntwist.cli.accounts import backup as accounts
+from nuntwist.cli.accounts import store
+from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.app.entrypoint import change_owner
 from nuntwist.cli.archive_files import INCOMPLETE, S3, STANDARD, file_errors, reading
 from nuntwist.cli.backup import make_backup, send, verify
@@ -39,20 +43,31 @@ from nuntwist.cli.serve.restore_request import (
     SUCCESS,
     RestoreRequest,
 )
+from nuntwist.server.children import record
 from nuntwist.settings import DATA_FOLDER
 from nuntwist.storage.backups.references import References
-from nuntwist.storage.data_directory import LOCK_NAME, flush_to_disk, make_directory, sync_directory
+from nuntwist.storage.data_directory import (
+    LOCK_NAME,
+    DiskFiles,
+    flush_to_disk,
+    make_directory,
+    sync_directory,
+)
 
 ARCHIVE: Final = "data.nun"
 ACCOUNTS: Final = "accounts.zip"
 RESTART_SECONDS: Final = 3600.0
 """How long a restore waits for ``nun-db serve`` to be ready again."""
 POLL_SECONDS: Final = 0.2
+_INTERRUPTED: Final = "Interrupted; nun-db serve completes the restore before it serves."
+_NO_RESULT: Final = "The restore has ended without a result: repeat it."
 
 
 def _folder(text: str) -> Path:
     if text == STANDARD or text.startswith(S3):
         raise click.BadParameter("it must be a local folder")
+    if os.path.isfile(text):
+        raise click.BadParameter("it must be the folder of a backup, not a file")
     return Path(text).resolve()
 
 
@@ -66,8 +81,9 @@ def backup_app(node: RemoteNode, folder: Path) -> None:
     new one is complete. Keep it secret: whoever has it can sign in as any user.
     """
     _yield_memory_to_node()
-    accounts_data = accounts_directory()
-    app_data = _configured("NUN_APP_DATA", DATA_FOLDER)
+    default_app_data = data_directory() / DATA_FOLDER
+    app_data = Path(os.environ.get("NUN_APP_DATA") or default_app_data)
+    children = record.read_record(DiskFiles(str(data_directory())))
     if app_data.is_dir() and os.listdir(app_data):
         remark(printable(f"Warning: NUN_APP_DATA is not in the backup; copy {app_data} yourself."))
     with file_errors(str(folder)):
@@ -75,17 +91,32 @@ def backup_app(node: RemoteNode, folder: Path) -> None:
 
     def copy_accounts(is_complete: bool) -> None:
         # This follows the keys, so that each user whom a key names has an account.
-        if not accounts_data.is_dir() or not os.listdir(accounts_data):
-            return
         target = folder / ACCOUNTS
         incomplete = folder / (ACCOUNTS + INCOMPLETE)
+        if children is not None:
+            # This comes first, so that a restore notices if the accounts could not be copied.
+            record.write_record(DiskFiles(str(folder)), children)
+        source = _accounts_to_copy(children)
+        if source is None:
+            return
         if is_complete or not target.exists():
-            accounts.copy_accounts(accounts_data, str(target), force=True)
+            accounts.copy_accounts(source, str(target), force=True)
             incomplete.unlink(missing_ok=True)
         else:
-            accounts.copy_accounts(accounts_data, str(incomplete), force=True)
+            accounts.copy_accounts(source, str(incomplete), force=True)
 
     make_backup(_served(node), str(folder / ARCHIVE), force=True, last_step=copy_accounts)
+
+
+def _accounts_to_copy(children: record.ChildrenRecord | None) -> Path | PostgresLocation | None:
+    """Return where the application's accounts are; None if it has none."""
+    location = postgres_location(os.environ)
+    if location is None:
+        directory = store.served_directory()
+        return directory if directory.is_dir() and os.listdir(directory) else None
+    # Accounts that should exist must fail the backup if they are missing, as with a wrong URL.
+    are_expected = children.accounts if children else bool(os.environ.get("ACCOUNTS_ORIGIN"))
+    return location if are_expected or store.schema_at(location).exists() else None
 
 
 @click.command("restore-app")
@@ -99,10 +130,23 @@ def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files
     Run this with the environment of the server. A running server stops serving during the restore.
     On a new volume, run it before the server. Tokens and users are restored too, and the rules stay
     those of the application.
+
+    With NUN_OPLOG=postgresql://..., this restores into an unused NUN_SET_NAME, with the rules of
+    the backup, and needs neither a server nor --force.
     """
+    _yield_memory_to_node()
+    source = click.get_current_context().find_root().get_parameter_source("host")
+    is_named = source is click.core.ParameterSource.COMMANDLINE
+    if is_postgresql(os.environ.get("NUN_OPLOG", "")):
+        if is_named:
+            raise CliError("With NUN_OPLOG, this restores into PostgreSQL: leave out --host.")
+        require_postgres_extra()
+        from nuntwist.cli.app.postgres_restore import restore_into_postgres
+
+        restore_into_postgres(folder / ARCHIVE, folder / ACCOUNTS, allow_missing_files)
+        return
     if not force:
         raise CliError("This replaces the application's data and accounts: add --force.")
-    _yield_memory_to_node()
     data = data_directory()
     request = RestoreRequest(data)
     with reading(str(folder / ARCHIVE)) as archive:
@@ -111,8 +155,6 @@ def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files
         check_disk_space(contents.stored_bytes.total(), _other_bytes(folder))
         is_running = _is_locked(data / LOCK_NAME)
         _check_accounts(folder, is_running)
-        source = click.get_current_context().find_root().get_parameter_source("host")
-        is_named = source is click.core.ParameterSource.COMMANDLINE
         if (is_running or is_named) and not request.root.is_dir():
             # Only nun-db serve can restart its node, so any other node restores online.
             if (folder / ACCOUNTS).exists():
@@ -134,11 +176,14 @@ def restore_keys(
     node: RemoteNode | None,
     folder: Path,
     allow_missing_files: bool,
+    *,
+    before_commit: Callable[[], None] = lambda: None,
     on_commit: Callable[[], None] = lambda: None,
 ) -> None:
     """Restore the keys and files of a backup, or raise NodeError.
 
     :param node: a running node; None for the stopped one in the data directory.
+    :param before_commit: called just before the keys are replaced.
     :param on_commit: called as soon as the keys are replaced, before the slow final snapshot.
     """
     path = str(folder / ARCHIVE)
@@ -147,7 +192,9 @@ def restore_keys(
         names = verify(archive, path, []).counts
         with private_node(names) if node is None else nullcontext(node) as target:
             _link_files(folder)
-            send(target, "force-keep-rules", archive, names, files=files)
+            send(
+                target, "force-keep-rules", archive, names, files=files, before_commit=before_commit
+            )
             on_commit()
 
 
@@ -157,19 +204,13 @@ def _yield_memory_to_node() -> None:
         Path("/proc/self/oom_score_adj").write_text("1000")
 
 
-def accounts_directory() -> Path:
-    """Return the directory in which ``nun-db serve`` keeps the accounts."""
-    return _configured("ACCOUNTS_DATA", "accounts")
-
-
-def _configured(variable: str, default_name: str) -> Path:
-    default = data_directory() / default_name
-    return Path(os.environ.get(variable) or default)
-
-
 def _served(node: RemoteNode) -> RemoteNode:
     """Return the node on ``$PORT``, unless the user has named another one."""
     source = click.get_current_context().find_root().get_parameter_source("host")
+    # The NUN_URL of an instance names the load balancer, but a backup must stay with one node.
+    is_in_instance = bool(os.environ.get("NUN_OPLOG")) and _is_locked(data_directory())
+    if is_in_instance and source is click.core.ParameterSource.ENVIRONMENT:
+        return replace(node, host=f"http://127.0.0.1:{os.environ.get('PORT') or 3013}")
     if source is click.core.ParameterSource.DEFAULT and os.environ.get("PORT"):
         return replace(node, host=f"http://127.0.0.1:{os.environ['PORT']}")
     return node
@@ -208,7 +249,8 @@ def _is_locked(path: Path) -> bool:
 
 
 def _files_of(folder: Path) -> list[Path]:
-    paths = (folder / ARCHIVE, folder / ACCOUNTS, *(folder / FOLDER_NAME).rglob("*"))
+    paths = [folder / name for name in (ARCHIVE, ACCOUNTS, record.FILE_NAME)]
+    paths += (folder / FOLDER_NAME).rglob("*")
     return [path for path in paths if path.is_file()]
 
 
@@ -223,13 +265,13 @@ def _other_bytes(folder: Path) -> int:
 
 
 def _check_accounts(folder: Path, is_running: bool) -> None:
-    accounts_data = accounts_directory()
+    accounts_data = store.served_directory()
     if (folder / ACCOUNTS).exists():
         if is_running and not accounts_data.is_dir():
             raise CliError("The backup has accounts: first deploy rules that enable them.")
         with tempfile.TemporaryDirectory(dir=data_directory()) as trial:
             accounts.unpack(str(folder / ACCOUNTS), Path(trial), os.stat(trial))
-    elif (accounts_data / accounts.DATABASE).exists():
+    elif (accounts_data / SQLITE_FILE).exists():
         remark("Warning: the backup has no accounts, so the current ones stay.")
 
 
@@ -262,7 +304,7 @@ def _submit(request: RestoreRequest, is_running: bool) -> None:
     with (
         (request.preparing / OUTPUT).open() as output,
         (request.preparing / OUTCOME).open() as outcome,
-        interruptible("Interrupted; nun-db serve completes the restore before it serves."),
+        interruptible(_INTERRUPTED),
     ):
         if request.pending.exists():
             # A half-deleted request must never be run, so it leaves by a rename.
@@ -279,12 +321,17 @@ def _submit(request: RestoreRequest, is_running: bool) -> None:
             say(line.rstrip())
         result = outcome.read()
     if result != SUCCESS:
-        raise CliError(result or "The restore has ended without a result: repeat it.")
+        raise CliError(result or (_INTERRUPTED if request.pending.exists() else _NO_RESULT))
 
 
 def _wait_for_server(request: RestoreRequest) -> None:
     deadline = time.monotonic() + RESTART_SECONDS
+    # The server holds this lock through all restarts of its node, unless it is of release 2.1.0.
+    was_locked = _is_locked(data_directory())
     while request.pending.exists() or request.finished.exists():
+        if was_locked and not _is_locked(data_directory()):
+            remark("The server has stopped: see its log.")
+            return
         if time.monotonic() > deadline:
             raise CliError(
                 "The server is not ready yet: see its log. It completes the restore before it"

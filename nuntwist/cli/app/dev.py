@@ -75,6 +75,7 @@ def dev(folder: Path, name: str, port: int, hosts: tuple[str, ...], lan: bool) -
     checked_rules(folder)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
+    signal.signal(signal.SIGUSR1, lambda *_: None)
     batches = watchfiles.watch(
         folder,
         # Filter the files later, not here. With a filter, watchfiles would not yield while the node
@@ -160,6 +161,7 @@ class _DevServer:
             "ACCOUNTS_DATA": str(folder / DATA_DIRECTORY / "accounts"),
             "ACCOUNTS_MAIL": "print",
             "ACCOUNTS_ORIGIN": self.url,
+            "ACCOUNTS_POSTGRES_URL": "",
         }
         self._pages = PageServer(folder, self.url, lan_url)
         self._accounts = AccountsProcess(folder=folder, database=database, node_url=self.url)

@@ -25,15 +25,40 @@ const bypass = ({ url }) => {
   return routes.some((route) => route.test(path)) ? undefined : url;
 };
 
+/** Let the network read only the front end. Vite adds the files that the front end imports, and
+ * the project's own `server.fs.allow`. */
+const frontEndOnly = {
+  name: "nuntwist-front-end-only",
+  config({ root = ".", build }) {
+    const entries = (build?.rolldownOptions ?? build?.rollupOptions)?.input ?? [];
+    const pages = ["index.html", ...(typeof entries === "string" ? [entries] : Object.values(entries))];
+    const projects = [".", searchForWorkspaceRoot(resolve(root))];
+    const packages = projects.map((folder) => resolve(folder, "node_modules"));
+    return { server: { fs: { allow: [...pages, "src", ...packages] } } };
+  },
+  configureServer({ middlewares }) {
+    // This route of Vite opens any file in the developer's editor.
+    middlewares.use("/__open-in-editor", (request, response, next) => {
+      if (request.socket.remoteAddress === "127.0.0.1") next();
+      else response.writeHead(403).end();
+    });
+  },
+};
+
 const target = process.env.NUN_URL;
 const proxy = { "/v1/": { target, ws: true }, "^/": { target, bypass } };
 const vite = await import(pathToFileURL(createRequire(resolve("package.json")).resolve("vite")));
-const { createServer } = vite.default ?? vite;
-const host = process.argv.includes("--lan") ? "0.0.0.0" : undefined;
-// Vite serves every file of the project, so deny the data and the back end. This list replaces
-// Vite's own, and therefore repeats it.
+const { createServer, searchForWorkspaceRoot } = vite.default ?? vite;
+const isLan = process.argv.includes("--lan");
+// Deny the data and the back end, whatever is allowed. This list replaces Vite's own, and therefore
+// repeats it.
 const secrets = [".env", ".env.*", "*.{crt,pem,key,p12,pfx,cer,der}", ".npmrc", ".yarnrc.yml"];
-const deny = [...secrets, "**/.git/**", "**/.nuntwist/**", "*.{env,py,pyc}"];
-const server = await createServer({ clearScreen: false, server: { proxy, host, fs: { deny } } });
+const backups = ["*.{nun,incomplete}", "accounts.zip", "**/nun-backup-files/**"];
+const deny = [...secrets, ...backups, "**/.git/**", "**/.nuntwist/**", "*.{env,py,pyc}"];
+const server = await createServer({
+  clearScreen: false,
+  plugins: isLan ? [frontEndOnly] : [],
+  server: { proxy, host: isLan ? "0.0.0.0" : undefined, fs: { deny } },
+});
 await server.listen();
 server.printUrls();

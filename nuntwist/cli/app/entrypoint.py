@@ -41,7 +41,8 @@ def main(command: list[str]) -> None:
         os.setgid(user.pw_gid)
         os.setuid(user.pw_uid)
         os.environ["HOME"] = user.pw_dir
-    if os.path.isdir(directory) and os.stat(directory).st_dev == os.stat("/").st_dev:
+    is_temporary = os.path.isdir(directory) and os.stat(directory).st_dev == os.stat("/").st_dev
+    if is_temporary and not os.environ.get("NUN_OPLOG"):
         remark(f"Warning: {directory} is not a volume, so its data is lost with this container.")
     os.execvp(command[0], command)
 

@@ -103,6 +103,8 @@ def domain_files(
     if has_accounts:
         settings = files["accounts.env"].replace("app.example.com", address)
         files["accounts.env"] = settings.replace("_DATABASE=app\n", f"_DATABASE={database}\n")
+    else:
+        files["node.env"] = files["node.env"].replace("=caddy,accounts\n", "=caddy\n")
     return files
 
 

@@ -16,6 +16,7 @@ from nuntwist.base.log_entry import (
 )
 from nuntwist.cli.output import CliError, shown
 from nuntwist.storage.data_directory import DiskFiles, Files
+from nuntwist.storage.oplog.flushed_index import read_flushed
 from nuntwist.storage.oplog.inspect import Moment
 from nuntwist.storage.oplog.segment import Segment, segments_in
 from nuntwist.storage.snapshots.stores.manifest import MANIFEST, WRITTEN
@@ -72,7 +73,7 @@ def open_directory(
     try:
         files = DiskFiles(directory, create=False)
         if name is None and not segments_in(files):
-            if not snapshot_files(files) and not may_be_empty:
+            if not (snapshot_files(files) or read_flushed(files) or may_be_empty):
                 raise CliError(f"There is no operation log in {directory}.")
             if not repairing:
                 raise CliError(f"The operation log in {directory} is missing: {ASK_REPAIR}")

@@ -133,7 +133,7 @@ def _repair(files: Files, yes: bool, names: Sequence[str] = ()) -> int:
         held = _held(files, reports)
     except CorruptData as error:
         return complain(f"{error}; restore the data directory from a backup.")
-    if damaged and not log.cuts and log.first == 1 and log.last >= max(1, held.last):
+    if damaged and log.is_empty and log.first == 1 and log.last >= max(1, held.last):
         # The log is complete from log index 1, so every database can be rebuilt from it.
         for report in damaged:
             say(str(report.damage))

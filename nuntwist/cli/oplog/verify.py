@@ -18,6 +18,7 @@ from nuntwist.cli.oplog.common import (
 from nuntwist.cli.output import complain, flush, say
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.errors import counted
+from nuntwist.storage.oplog.flushed_index import read_flushed
 from nuntwist.storage.oplog.inspect import (
     SegmentReport,
     damage_of_base,
@@ -39,6 +40,8 @@ def stat(as_json: bool) -> int:
         base = damage_of_base(files) or damage_of_base(files, CLEANED)
         if base is not None and not as_json:
             say(str(base))
+        # Read this before the segments, because a running node advances both.
+        flushed = read_flushed(files)
         for report in segment_reports(files):
             reports.append(report)
             if not as_json:
@@ -70,6 +73,8 @@ def stat(as_json: bool) -> int:
             say(f"{counted(len(snapshots), 'snapshot')}, {len(damaged)} damaged")
     if base is not None or any(report.damage for report in reports):
         return complain(f"The log is damaged: {ASK_REPAIR}")
+    if (last := reports[-1].last if reports else 0) < flushed:
+        return complain(f"The log has lost the entries {last + 1} to {flushed}: {ASK_REPAIR}")
     if damaged:
         return complain(
             "A snapshot is damaged. If the node is running, nun-db exec 'snapshot true NAME' writes"

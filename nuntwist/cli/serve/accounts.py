@@ -32,7 +32,7 @@ STOP_SECONDS: Final = 10.0
 BACKLOG: Final = 1024
 _INHERITED: Final = re.compile(
     r"(ACCOUNTS_|LC_|PYTHON|SSL_CERT_)\w+|(?i:(https?|no)_proxy)|NUN_APP|NUN_APP_DB"
-    r"|HOME|LANG|LD_LIBRARY_PATH|PATH|REQUESTS_CA_BUNDLE|TMPDIR|TZ"
+    r"|NUN_SET_NAME|HOME|LANG|LD_LIBRARY_PATH|PATH|REQUESTS_CA_BUNDLE|TMPDIR|TZ"
 )
 """The variables that the accounts server inherits. Any other may hold a secret."""
 _logger = Logger("nuntwist.accounts")
@@ -45,13 +45,18 @@ def accounts_environment(of_node: Mapping[str, str]) -> dict[str, str]:
     """
     require_extra()
     environment = {name: text for name, text in of_node.items() if _INHERITED.fullmatch(name)}
-    if not environment.get("ACCOUNTS_DATA"):
+    if location := accounts_config.postgres_location(of_node):
+        environment[location.variable] = location.url
+        environment.pop("ACCOUNTS_DATA", None)
+        # These variables of libpq supply what the URL leaves out.
+        environment |= {name: text for name, text in of_node.items() if name.startswith("PG")}
+    elif not environment.get("ACCOUNTS_DATA"):
         environment["ACCOUNTS_DATA"] = os.path.join(of_node["NUN_DBS_DIR"], "accounts")
     if environment.get("ACCOUNTS_MAIL", "") in ("", "print"):
         raise CliError("Set ACCOUNTS_MAIL to a mail server, such as smtps://USER:PASSWORD@HOST.")
     if accounts_config.read(environment).is_development:
         remark("Warning: ACCOUNTS_ORIGIN is a loopback address, so accounts have no rate limits.")
-    return environment
+    return environment | accounts_config.MALLOC_VARIABLES
 
 
 def accounts_socket() -> socket.socket:
@@ -66,6 +71,8 @@ class AccountsService(Service):
 
     :param environment: the server's environment.
     :param listener: the server's socket.
+    :param may_start: returns whether a process may be started now.
+    :ivar is_ready: whether a process accepts requests.
     :ivar first_start: fires with whether the first process has become ready.
     """
 
@@ -75,13 +82,17 @@ class AccountsService(Service):
         listener: socket.socket,
         reactor: Any,
         clock: IClock,
+        may_start: Callable[[], bool] = lambda: True,
     ) -> None:
+        self.is_ready = False
+        self._may_start = may_start
         self.first_start: Deferred[bool] = Deferred()
         self._environment = environment
         self._listener = listener
         self._reactor = reactor
         self._clock = clock
-        self._restored = Path(environment["ACCOUNTS_DATA"], accounts_config.PENDING)
+        directory = environment.get("ACCOUNTS_DATA")
+        self._restored = Path(directory, accounts_config.PENDING) if directory else None
         self._timer = Timer(clock, CHECK_SECONDS, self._check)
         self._process: _AccountsProcess | None = None
         self._retry_delay = 0.0
@@ -89,10 +100,10 @@ class AccountsService(Service):
 
     def startService(self) -> None:
         """Start the server; raise StartError if restored accounts cannot be moved into place."""
-        if self._has_restored_files():
-            self._switch_to_restored()
+        if self._restored is not None and _has_files(self._restored):
+            _switch_to_restored(self._restored.parent)
         super().startService()
-        self._reactor.callWhenRunning(self._spawn)
+        self._reactor.callWhenRunning(self._check)
         self._timer.startService()
 
     def stopService(self) -> Deferred[None]:
@@ -101,26 +112,12 @@ class AccountsService(Service):
         self._timer.stopService()
         return succeed(None) if self._process is None else self._process.stop(STOP_SECONDS)
 
-    def _has_restored_files(self) -> bool:
-        try:
-            return bool(os.listdir(self._restored))
-        except OSError:
-            return False
-
-    def _switch_to_restored(self) -> None:
-        # Import late, because a node otherwise needs neither SQLite nor the code for backups.
-        from nuntwist.cli.accounts.backup import switch_to_pending
-
-        try:
-            previous = switch_to_pending(self._restored.parent)
-        except CliError as error:
-            raise StartError(str(error)) from None
-        _logger.info("the accounts were restored; the previous ones are in {path}", path=previous)
-
     def _check(self) -> None:
-        if self._process is None and self._clock.seconds() >= self._retry_at:
+        if self._process is not None:
+            return
+        if self._clock.seconds() >= self._retry_at and self._may_start():
             self._spawn()
-        elif self._process is None:
+        elif self.first_start.called:
             self._refuse_waiting_requests()
 
     def _refuse_waiting_requests(self) -> None:
@@ -138,14 +135,17 @@ class AccountsService(Service):
             self._on_end(f"cannot be started ({error.strerror})")
 
     def _on_ready(self) -> None:
+        self.is_ready = True
         self._retry_delay = 0.0
-        # The folder of restored accounts is empty after the switch.
-        with suppress(OSError):
-            self._restored.rmdir()
+        if self._restored is not None:
+            # The folder of restored accounts is empty after the switch.
+            with suppress(OSError):
+                self._restored.rmdir()
         if not self.first_start.called:
             self.first_start.callback(True)
 
     def _on_end(self, what: str) -> None:
+        self.is_ready = False
         self._process = None
         if not self.running:
             return
@@ -154,6 +154,24 @@ class AccountsService(Service):
         self._retry_delay = restart_delay(self._retry_delay)
         if not self.first_start.called:
             self.first_start.callback(False)
+
+
+def _has_files(directory: Path) -> bool:
+    try:
+        return bool(os.listdir(directory))
+    except OSError:
+        return False
+
+
+def _switch_to_restored(directory: Path) -> None:
+    # Import late, because a node otherwise needs neither SQLite nor the code for backups.
+    from nuntwist.cli.accounts.backup import switch_to_pending
+
+    try:
+        previous = switch_to_pending(directory)
+    except CliError as error:
+        raise StartError(str(error)) from None
+    _logger.info("the accounts were restored; the previous ones are in {path}", path=previous)
 
 
 class _ReadyChannel(Protocol):

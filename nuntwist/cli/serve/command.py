@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -14,14 +16,15 @@ from nuntwist.base.addresses import ip_address, is_local
 from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.output import CliError, printable, remark
 from nuntwist.cli.serve import restart_loop
+from nuntwist.cli.serve.instance_settings import check_instance_settings
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.settings import WELL_KNOWN
+from nuntwist.storage.data_directory import make_directory
 
 MIN_PASSWORD: Final = 12
 """The minimum length of the admin's password on a port that other machines may reach."""
 _UNSUPPORTED: Final = (
     "NUN_REPLICATE_ADDR",
-    "NUN_OPLOG",
     "NUN_ACCOUNTS_URL",
     "NUN_ACCOUNTS_PROXY",
     "ACCOUNTS_ADDRESS",
@@ -42,6 +45,9 @@ def serve(folder: Path, name: str, port: int, bind: str) -> None:
 
     This stores changed rules before it serves, and restarts a process that exits. All settings
     are environment variables, of which NUN_USER, NUN_PWD and NUN_DBS_DIR are required.
+
+    With NUN_OPLOG=postgresql://..., this is one of any number of instances, which keep their data
+    in PostgreSQL and S3. Then only nun-db apply changes the rules.
     """
     folder = folder.resolve()
     address, url = addresses(bind, port)
@@ -50,10 +56,31 @@ def serve(folder: Path, name: str, port: int, bind: str) -> None:
     os.chdir(folder)
     home_page = Path(make_config({}, environment).public_dir, "index.html")
     if (folder / "package.json").is_file() and not home_page.is_file():
-        remark(printable(f"Warning: there is no {home_page}; run npm run build before you deploy."))
+        remark(printable(f"Warning: there is no {home_page}; {_how_to_build(folder)}."))
+    _lock_until_exit(environment["NUN_DBS_DIR"])
     loop = [sys.executable, "-I", "-S", restart_loop.__file__]
     node = [sys.executable, "-P", "-m", "nuntwist.cli.serve.node", url]
     os.execve(sys.executable, [*loop, *node], environment)
+
+
+def _lock_until_exit(directory: str) -> None:
+    """Show ``restore-app`` that the server runs, also while it has no node."""
+    # The node reports a directory that is unusable, or in use.
+    with suppress(OSError):
+        make_directory(directory)
+        descriptor = os.open(directory, os.O_RDONLY)
+        os.set_inheritable(descriptor, True)
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def _how_to_build(folder: Path) -> str:
+    for name in ("dist", "build", "out"):
+        if (folder / name / "index.html").is_file():
+            return f"your build writes to {name}/, so set NUN_PUBLIC_DIR={name}"
+    return (
+        "run npm run build before you deploy. If Vite builds into dist/, first rename public/ to"
+        ' static/, and set publicDir: "static" and build.outDir: "public" in its configuration'
+    )
 
 
 def addresses(bind: str, port: int) -> tuple[str, str]:
@@ -76,13 +103,22 @@ def node_environment(given: Mapping[str, str], address: str) -> dict[str, str]:
     """
     if not given.get("NUN_USER") or given.get("NUN_PWD", "") in ("", WELL_KNOWN):
         raise CliError("Set NUN_USER and NUN_PWD to the admin's name and a long random password.")
+    is_instance = bool(given.get("NUN_OPLOG"))
     if not given.get("NUN_DBS_DIR"):
-        raise CliError("Set NUN_DBS_DIR to a directory for the data that outlasts a deployment.")
+        content = "this instance's cache" if is_instance else "the data that outlasts a deployment"
+        raise CliError(f"Set NUN_DBS_DIR to a directory for {content}.")
+    if given.get("ACCOUNTS_POSTGRES_URL") and not is_instance:
+        raise CliError("With ACCOUNTS_POSTGRES_URL, serve needs NUN_OPLOG=postgresql://... too.")
     for name in _UNSUPPORTED:
         if given.get(name):
-            raise CliError(f"Unset {name}: serve runs a single node and its own accounts server.")
+            raise CliError(
+                f"Unset {name}: serve runs its own accounts server, and finds other instances only"
+                " through NUN_OPLOG."
+            )
     environment = {"NUN_HTTP_ADDR": "", "NUN_WS_ADDR": "", "NUN_TCP_ADDR": "", **given}
     config = make_config({"app": os.curdir}, environment)
+    if is_instance:
+        check_instance_settings(config, environment)
     port = address.rpartition(":")[2]
     others = [text for text in config.http_endpoints if text.split(":")[:2] != ["tcp", port]]
     environment["NUN_HTTP_ADDR"] = ",".join([address, *others])

@@ -6,115 +6,18 @@ Its arguments are the URL at which this machine reaches it, and ``first`` or ``a
 from __future__ import annotations
 
 import os
-import shutil
 import sys
 import threading
-from contextlib import suppress
-from importlib import import_module
-from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from twisted.application.service import Application
-from twisted.logger import Logger, globalLogBeginner
+from twisted.logger import globalLogBeginner
 
-from nuntwist.access.rules import parser
-from nuntwist.base.lifecycle import Timer
-from nuntwist.cli.app.folder import checked_rules
-from nuntwist.cli.serve.accounts import AccountsService, accounts_environment, accounts_socket
 from nuntwist.cli.serve.restore_request import PROGRAM, RestoreRequest
-from nuntwist.config import make_config
-from nuntwist.errors import NodeError, StartError
-from nuntwist.server.fatal_errors import exit_with_failure
+from nuntwist.cli.serve.served_node import ServedNode, SingleNode
+from nuntwist.errors import NodeError
 from nuntwist.server.notify import set_parent_socket
-from nuntwist.server.program import NodeProgram
 from nuntwist.tap import TwistdNode
-
-RESTORE_CHECK_SECONDS: Final = 0.25
-
-
-class ServedNode(NodeProgram):
-    """A node that creates its application's database, and runs an accounts server if the rules
-    need one. The environment has its settings.
-
-    :param url: the URL at which the accounts server reaches this node.
-    :param is_first: whether this is the first start, which fails if the accounts server does. Later
-        the server is only retried, because the rest of the application works without it.
-    :raise NodeError: if the rules or a setting are invalid.
-    """
-
-    _creates_database = True
-    _accounts: AccountsService | None = None
-
-    def __init__(self, reactor: Any, url: str, is_first: bool) -> None:
-        rules = checked_rules(Path(os.environ["NUN_APP"]))
-        listener = None
-        if parser.parse(rules, allow_loopholes=True).accounts:
-            listener = accounts_socket()
-            os.environ["NUN_ACCOUNTS_URL"] = f"http://127.0.0.1:{listener.getsockname()[1]}"
-            os.environ["NUN_ACCOUNTS_PROXY"] = "on"
-            # The first login fetches the keys of the accounts server. Importing the HTTP client
-            # only then would block the node just when all pages return after a deployment.
-            import_module("nuntwist.net.http.fetch")
-        super().__init__(make_config({}, os.environ), reactor)
-        # A logger of the class would be named after the module __main__.
-        self._logger = Logger("nuntwist.server.program.NodeProgram", source=self)
-        self._is_first = is_first
-        self._restore = RestoreRequest(self.config.dbs_dir)
-        if listener is not None:
-            environment = accounts_environment(os.environ) | {"ACCOUNTS_NODE": url}
-            self._accounts = AccountsService(environment, listener, reactor, self._clock)
-            self._accounts.setServiceParent(self)
-
-    def _open(self) -> None:
-        """Open the data directory and the ports.
-
-        :raise StartError: if that fails.
-        """
-        try:
-            super()._open()
-        except StartError as error:
-            # The first endpoint comes from the command's options, and NUN_HTTP_ADDR only adds more.
-            if self.config.http_endpoints[0] not in str(error):
-                raise
-            raise StartError(str(error).replace("NUN_HTTP_ADDR", "--port or PORT")) from error
-        # The node must start on a full disk too.
-        with suppress(OSError):
-            self._restore.root.mkdir(mode=0o700, exist_ok=True)
-
-    def _ready(self) -> None:
-        super()._ready()
-        # The restart loop starts a node again only if it has been ready.
-        self._ready_notice.ready.addCallback(lambda _: self._accept_restores())
-
-    def _accept_restores(self) -> None:
-        shutil.rmtree(self._restore.finished, ignore_errors=True)
-        self._add(Timer(self._clock, RESTORE_CHECK_SECONDS, self._stop_for_restore))
-
-    def _stop_for_restore(self) -> None:
-        if not self._stopping and os.path.exists(self._restore.pending):
-            self._stop_reactor("a restore")
-
-    def _is_starting(self) -> bool:
-        awaits_accounts = self._accounts is not None and not self._accounts.first_start.called
-        return awaits_accounts or super()._is_starting()
-
-    async def _start_children(self) -> None:
-        await super()._start_children()
-        if self._accounts is not None:
-            has_started = await self._accounts.first_start
-            if self._is_first and self.running and not has_started:
-                self._logger.critical("The accounts server did not start.")
-                await self.stopService()
-                exit_with_failure()
-
-    def _stopped_later(self) -> tuple[object, ...]:
-        return (*super()._stopped_later(), self._accounts)
-
-    async def _disconnect_clients(self) -> None:
-        # The last requests may need the accounts server.
-        await super()._disconnect_clients()
-        if self._accounts is not None:
-            await self._accounts.stopService()
 
 
 def _exit_with_restart_loop(channel: int) -> None:
@@ -124,10 +27,22 @@ def _exit_with_restart_loop(channel: int) -> None:
         os._exit(1)
 
 
+def _make_node(reactor: Any, url: str, is_first: bool) -> ServedNode:
+    if not os.environ.get("NUN_OPLOG"):
+        return SingleNode(reactor, url, is_first, options={})
+    # Import late, because psycopg is optional.
+    from nuntwist.cli.serve.instance import Instance
+
+    return Instance(reactor, url, is_first)
+
+
 def main(url: str, attempt: str) -> None:
     """Run the node until it is stopped."""
-    if os.path.exists(RestoreRequest(os.environ["NUN_DBS_DIR"]).pending):
+    request = RestoreRequest(os.environ["NUN_DBS_DIR"])
+    if os.path.exists(request.pending):
         os.execv(sys.executable, [*PROGRAM, *sys.orig_argv])
+    if os.path.exists(request.committing):
+        sys.exit("A restore may have replaced the keys but not the accounts: repeat restore-app.")
     set_parent_socket(os.dup(0))
     threading.Thread(target=_exit_with_restart_loop, args=(os.dup(0),), daemon=True).start()
     # The application's subprocesses must not inherit the channel to the restart loop.
@@ -137,7 +52,7 @@ def main(url: str, attempt: str) -> None:
 
     reactor: Any = global_reactor
     try:
-        node = ServedNode(reactor, url, is_first=attempt == "first")
+        node = _make_node(reactor, url, is_first=attempt == "first")
     except NodeError as error:
         sys.exit(str(error))
     service = TwistdNode(node, node.config, sys.stderr)

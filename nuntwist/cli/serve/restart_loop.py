@@ -19,7 +19,7 @@ PAUSE_SECONDS = 0.5
 STUCK_STATUS = 27
 """The exit status of a node in which a function could not be interrupted."""
 _STOP_SIGNALS = {signal.SIGTERM, signal.SIGINT}
-_SIGNALS = {*_STOP_SIGNALS, signal.SIGHUP, signal.SIGCHLD, signal.SIGALRM}
+_SIGNALS = {*_STOP_SIGNALS, signal.SIGHUP, signal.SIGUSR1, signal.SIGCHLD, signal.SIGALRM}
 
 
 def main(command: list[str]) -> int:
@@ -55,7 +55,8 @@ def _spawn(command: list[str], channel: socket.socket) -> int:
         os.setsid()
         os.dup2(channel.fileno(), 0)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        # SIGHUP would end a node that has not installed its handler yet.
+        # These signals would end a node that has not installed its handlers yet.
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
         os.execv(command[0], command)

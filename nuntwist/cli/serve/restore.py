@@ -12,11 +12,12 @@ import signal
 import sys
 from contextlib import redirect_stderr, redirect_stdout, suppress
 from io import BytesIO, TextIOWrapper
-from pathlib import Path
+from typing import Final
 
 from nuntwist.accounts.config import PENDING
 from nuntwist.cli.accounts import backup as accounts
-from nuntwist.cli.app.backup import ACCOUNTS, accounts_directory, restore_keys
+from nuntwist.cli.accounts.store import served_directory
+from nuntwist.cli.app.backup import ACCOUNTS, restore_keys
 from nuntwist.cli.offline_restore import data_directory
 from nuntwist.cli.output import remark, say
 from nuntwist.cli.serve.restore_request import (
@@ -27,13 +28,26 @@ from nuntwist.cli.serve.restore_request import (
     RestoreRequest,
 )
 from nuntwist.errors import NodeError
-from nuntwist.storage.data_directory import make_directory, sync_directory
+from nuntwist.server.children.record import ChildrenRecord, read_record, write_record
+from nuntwist.storage.data_directory import DiskFiles, make_directory, sync_directory
+
+ATTEMPTS: Final = 2
+"""How often a restore runs before the program gives up on an unknown outcome."""
+_STILL_PENDING: Final = (
+    "The keys may already be those of the backup, so nun-db serve serves nobody until a restore has"
+    " succeeded. Remove the cause, and then start the server or repeat restore-app."
+)
 
 
-def _restore(folder: Path) -> None:
-    accounts_data = accounts_directory()
+def _restore(request: RestoreRequest, is_served: bool) -> None:
+    folder = request.pending
+    accounts_data = served_directory()
     unpacked = accounts_data / "unpacking"
     has_accounts = (folder / ACCOUNTS).exists()
+
+    def begin_commit() -> None:
+        request.committing.touch()
+        sync_directory(str(request.root))
 
     def commit_accounts() -> None:
         if has_accounts:
@@ -42,7 +56,18 @@ def _restore(folder: Path) -> None:
             unpacked.rename(accounts_data / PENDING)
             sync_directory(str(accounts_data))
             say("restored the accounts")
+            if not is_served:
+                # The commands of `nun-db accounts` may run before the node does.
+                previous = accounts.switch_to_pending(accounts_data)
+                if os.listdir(previous):
+                    say(f"the previous accounts are in {previous}")
+        request.committing.unlink()
 
+    data_files = DiskFiles(str(data_directory()))
+    if read_record(data_files) is None:
+        # No node has run on this volume, so expect the application that has made the backup.
+        backup_record = read_record(DiskFiles(str(folder)))
+        write_record(data_files, backup_record or ChildrenRecord(accounts=has_accounts))
     shutil.rmtree(unpacked, ignore_errors=True)
     try:
         if has_accounts:
@@ -51,7 +76,9 @@ def _restore(folder: Path) -> None:
             unpacked.mkdir(mode=0o700)
             accounts.unpack(str(folder / ACCOUNTS), unpacked, accounts_data.stat())
         allow_missing_files = (folder / ALLOW_MISSING).exists()
-        restore_keys(None, folder, allow_missing_files, on_commit=commit_accounts)
+        restore_keys(
+            None, folder, allow_missing_files, before_commit=begin_commit, on_commit=commit_accounts
+        )
     finally:
         shutil.rmtree(unpacked, ignore_errors=True)
 
@@ -60,42 +87,54 @@ def main(next_command: list[str]) -> None:
     """Run the restore, and record its outcome for ``restore-app``."""
     request = RestoreRequest(data_directory())
     remark("Restoring the backup; no client is served meanwhile.")
-    # Ctrl-C must leave the restore pending, as any other interruption does.
+    # Ctrl-C and SIGTERM must end this program at once, and so leave the restore pending.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     lock = os.open(request.root, os.O_RDONLY)
     try:
         # A server may start while restore-app, or an orphan of the last server, runs this program.
         fcntl.flock(lock, fcntl.LOCK_EX)
         if request.pending.exists():
-            outcome = _complete(request)
+            outcome = _complete(request, is_served=bool(next_command))
             if next_command:
                 remark("The backup is restored." if outcome == SUCCESS else outcome)
     finally:
         os.close(lock)
+    if request.pending.exists():
+        sys.exit(1)
     if next_command:
         os.execv(next_command[0], next_command)
 
 
-def _complete(request: RestoreRequest) -> str:
-    """Take a request from pending to finished, and return its outcome."""
+def _complete(request: RestoreRequest, is_served: bool) -> str:
+    """Run a pending request and return its outcome. It stays pending if the outcome is unknown."""
     printed = BytesIO()
     output = TextIOWrapper(printed, encoding="utf-8", write_through=True)
     outcome = ""
     try:
         with redirect_stdout(output), redirect_stderr(output):
-            _restore(request.pending)
-        outcome = SUCCESS
-    except (NodeError, OSError) as error:
-        outcome = f"The restore has failed: {error}"
+            outcome = _attempt(request, is_served)
     finally:
-        # Neither an unexpected error nor a full disk may keep the application from starting again.
+        # Neither an unexpected error nor a full disk may keep unchanged data from being served.
         with suppress(OSError):
             (request.pending / OUTCOME).write_text(outcome)
             (request.pending / OUTPUT).write_bytes(printed.getvalue())
-        shutil.rmtree(request.finished, ignore_errors=True)
-        request.pending.rename(request.finished)
-        sync_directory(str(request.root))
+        if not request.committing.exists():
+            shutil.rmtree(request.finished, ignore_errors=True)
+            request.pending.rename(request.finished)
+            sync_directory(str(request.root))
     return outcome
+
+
+def _attempt(request: RestoreRequest, is_served: bool) -> str:
+    for _ in range(ATTEMPTS):
+        try:
+            _restore(request, is_served)
+            return SUCCESS
+        except (NodeError, OSError) as error:
+            failure = f"The restore has failed: {str(error).rstrip('.')}."
+        if not request.committing.exists():
+            return failure
+    return f"{failure} {_STILL_PENDING}"
 
 
 if __name__ == "__main__":

@@ -3,7 +3,8 @@
 The name of the folder is its state, and each change of state is a durable rename:
 
 - ``preparing``: the command is still filling it with a backup. Nothing else reads it.
-- ``pending``: the restore must run before any client is served. An interrupted one is repeated.
+- ``pending``: the restore must run before any client is served. An interrupted one is repeated,
+  and so is one whose outcome is unknown.
 - ``finished``: the restore has succeeded or failed. The node removes the folder when it is ready.
 """
 
@@ -28,10 +29,13 @@ class RestoreRequest:
     """The paths of the folder.
 
     :ivar root: its parent, which ``nun-db serve`` creates to show that it accepts requests.
+    :ivar committing: a file that exists while the keys may be those of a backup, and the accounts
+        not yet. It outlasts a pending request that is replaced by another.
     """
 
     def __init__(self, data_directory: str | Path) -> None:
         self.root = Path(data_directory, ".restore")
         self.preparing = self.root / "preparing"
         self.pending = self.root / "pending"
+        self.committing = self.root / "committing"
         self.finished = self.root / "finished"

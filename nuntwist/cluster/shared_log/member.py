@@ -28,7 +28,7 @@ from twisted.internet.task import LoopingCall, deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.base.addresses import in_short, node_address
+from nuntwist.base.addresses import NOWHERE, in_short, node_address
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Epoch, stamp_milliseconds
 from nuntwist.cluster.hard_state import NodeIdentity
@@ -566,6 +566,7 @@ class SharedLogMember:
         addresses = {newest.claimant.address} if newest and is_other else set()
         if addresses and self._takeover.looks_for_others:
             addresses |= self._heartbeats.candidates - {self._me.address}
+        addresses.discard(NOWHERE)
         if addresses != self._addresses:
             self._addresses = addresses
             self._dial(sorted(addresses))

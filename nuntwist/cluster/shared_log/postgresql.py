@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import re
 import socket
 import threading
 import time
@@ -30,12 +29,12 @@ from typing import Any, Final, TypeVar
 from uuid import uuid4
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
 from psycopg.errors import DuplicatePreparedStatement, InvalidSqlStatementName
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from nuntwist.base.postgresql import SERVER_KEEPALIVES, SHARED_SESSIONS, explain, parse_url
 from nuntwist.errors import EngineRefuses, EngineUnavailable, StartError
 from nuntwist.interfaces import Engine, ISharedLog, ISharedLogKind, LogPage
 
@@ -43,8 +42,6 @@ _T = TypeVar("_T")
 
 READ_BYTES: Final = 1 << 20
 """A read returns no more entries once their total size has reached this many bytes."""
-CONNECT_SECONDS: Final = 2
-"""How long each host of the URL is tried, unless the URL has ``connect_timeout``."""
 RESPONSE_SECONDS: Final = 5.0
 """The timeout, in seconds, for the SQL statements that set up a connection or listen for
 notifications. They need their own timeout because no caller cancels them."""
@@ -53,10 +50,6 @@ PROBE_SECONDS: Final = 1.0
 CONFIRM_SECONDS: Final = 0.005
 """Seconds that a read waits for the writer of an entry to mark it as committed, by raising the
 column ``confirmed``. After that the reader does so itself, in case the writer has died."""
-SHARED_SESSIONS: Final = (
-    "a connection does not keep its session, as behind PgBouncer in transaction or statement mode;"
-    " connect to the server itself, or set pool_mode = session"
-)
 ASYNCHRONOUS: Final = (
     "{engine} has only an asynchronous standby, which may lack acknowledged writes. Do not promote"
     " it for this replica set; name it in synchronous_standby_names first."
@@ -66,12 +59,11 @@ _REFUSALS: Final = ("25006", "42501", "53100", "54", "23", "P0")
 """The SQLSTATE prefixes with which a working server refuses an append: it is read-only, the role
 lacks a privilege, the disk is full, or a limit, a constraint or a trigger objects."""
 
-# The statements below rely on these session settings. With the keepalives the server releases the
-# locks of a node that has vanished.
-_SESSION: Final = """
+# The statements below rely on these session settings.
+_SESSION: Final = f"""
 SET default_transaction_isolation = 'read committed'; SET client_min_messages = warning;
-SET statement_timeout = 0; SET lock_timeout = '3s'; SET tcp_user_timeout = '10s';
-SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 5
+SET statement_timeout = 0; SET lock_timeout = '3s';
+{SERVER_KEEPALIVES}
 """
 _MARK_SESSION: Final = "SELECT set_config('nuntwist.session', %s, false)"
 _SESSION_MARK: Final = "SELECT current_setting('nuntwist.session', true)"
@@ -122,27 +114,6 @@ SELECT last, confirmed, number, data FROM nuntwist_heads head LEFT JOIN LATERAL 
 ) batch ON before < {READ_BYTES} WHERE log = %(log)s ORDER BY number
 """
 _TRIM: Final = "DELETE FROM nuntwist_entries WHERE log = %(log)s AND number < %(before)s::bigint"
-
-
-def parse_url(url: str) -> dict[str, Any]:
-    """Return the parameters of libpq for a URL.
-
-    :raise StartError: if the URL is invalid. The message omits the URL, which may hold a password.
-    """
-    with suppress(psycopg.Error, ValueError):
-        given: dict[str, Any] = conninfo_to_dict(url)
-        # If a password has an unencoded special character, libpq parses part of it as the host,
-        # database, port or user. Reject such a URL, because error messages show these fields.
-        shown = "{host}{dbname}".format_map({"host": "", "dbname": ""} | given)
-        ports = given.get("port", "")
-        user = given.get("user", "")
-        if "@" not in shown and "?" not in user and re.fullmatch(r"[\d,]*", ports):
-            defaults = {"connect_timeout": CONNECT_SECONDS, "application_name": "nuntwist"}
-            return defaults | given | {"target_session_attrs": "primary"}
-    raise StartError(
-        "NUN_OPLOG is not a valid URL of PostgreSQL. Percent-encode the special characters of a "
-        "password."
-    )
 
 
 class _Connection:
@@ -294,12 +265,7 @@ class _Connection:
         """Describe an error in one line, without passwords and without the content of rows."""
         if isinstance(error, DuplicatePreparedStatement | InvalidSqlStatementName):
             return SHARED_SESSIONS
-        primary = error.diag.message_primary if isinstance(error, psycopg.Error) else None
-        text = primary or str(error)
-        for secret in ("password", "sslpassword"):
-            if self._parameters.get(secret):
-                text = text.replace(self._parameters[secret], "***")
-        return " ".join(text.split())
+        return explain(error, self._parameters)
 
 
 @implementer(ISharedLog)
@@ -472,7 +438,10 @@ class PostgresKind:
     name = "postgresql"
 
     def open(self, url: str, set_name: str, reactor: object) -> Engine:
-        parameters = parse_url(url)
+        try:
+            parameters = parse_url(url, "NUN_OPLOG")
+        except ValueError as error:
+            raise StartError(str(error)) from None
         description = "PostgreSQL at " + parameters.get("host", "its default host")
         for key, label in (("port", "port"), ("dbname", "database")):
             if parameters.get(key, "").strip(","):

@@ -12,7 +12,7 @@ class IndexOverlay(SortedIndex):
     """Hides the stored items of the written keys, and holds their new items itself.
 
     :param stored: the index, which must not change while this view is in use.
-    :ivar write_count: how many writes :meth:`write` has recorded.
+    :ivar change_count: how many of the transaction's changes the caller has recorded here.
     """
 
     def __init__(self, stored: SortedIndex) -> None:
@@ -20,12 +20,11 @@ class IndexOverlay(SortedIndex):
         self._stored = stored
         self._hidden: SortedSet[bytes] = SortedSet()
         self._written: dict[bytes, list[bytes]] = {}
-        self.write_count = 0
+        self.change_count = 0
 
     def write(self, key: bytes, stored_value: bytes | None, value: bytes | None) -> None:
         """Record the latest value of a key; None stands for a missing key."""
         items = [] if value is None else self._stored.items_for(key, value)
-        self.write_count += 1
         if key not in self._written and stored_value is not None:
             self._hidden.update(self._stored.items_for(key, stored_value))
         for item in self._written.get(key, ()):

@@ -8,20 +8,20 @@ and its response is read at once, however slowly the client reads.
 from __future__ import annotations
 
 import re
-from collections import Counter
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from twisted.internet.defer import Deferred, DeferredSemaphore
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.endpoints import HostnameEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.server import NOT_DONE_YET
 
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.fair_limiter import FairLimiter, Overloaded
 from nuntwist.config import NodeConfig
 from nuntwist.net.http.app_routes import public_host, public_scheme
-from nuntwist.net.http.responses import respond
+from nuntwist.net.http.responses import refuse_for_now, respond
 from nuntwist.net.http.server import HttpRequest
 
 ACCOUNTS_ROOT: Final = b"/accounts/"
@@ -29,11 +29,10 @@ MAX_BODY: Final = 16 << 10
 MAX_RESPONSE: Final = 1 << 20
 MAX_CONNECTIONS: Final = 112
 """The connections to the accounts server: one for each thread, but few of the node's files."""
-MAX_PENDING: Final = 1000
-"""How many requests may use or wait for those connections."""
-MAX_PENDING_PER_ADDRESS: Final = 300
-"""Enough for an office whose pages all ask for a token at the same moment."""
+MAX_WAITING: Final = 2_000
+"""Enough for a hall whose pages all ask for a token at the same moment."""
 TIMEOUT_SECONDS: Final = 60
+"""How long a request may wait for a connection, and then for its response."""
 _REQUEST_HEADERS: Final = (
     b"accept",
     b"accept-language",
@@ -59,46 +58,42 @@ class AccountsProxy:
     def __init__(self, endpoint: Any, clock: Any) -> None:
         self._endpoint = endpoint
         self._clock = clock
-        self._connections = DeferredSemaphore(MAX_CONNECTIONS)
-        self._pending: Counter[str] = Counter()
-        # A request first waits behind those of its own address, so that the backlog of one address
-        # never stands in the common queue.
-        self._turns: dict[str, DeferredSemaphore] = {}
+        self._limiter = FairLimiter(MAX_CONNECTIONS, MAX_WAITING, (TIMEOUT_SECONDS, clock))
 
     def render(self, request: HttpRequest, peer: str) -> int:
         """Forward a request from the client address ``peer``, and send the response later."""
-        address = address_of(peer)
-        is_greedy = self._pending[address] >= MAX_PENDING_PER_ADDRESS
-        if is_greedy or self._pending.total() >= MAX_PENDING:
-            request.channel.site.policy.report("accounts_failed", peer, "too many are pending")
-            _send_error(request, 429 if is_greedy else 503)
-        else:
-            Deferred.fromCoroutine(self._forward(request, peer, address))
+        finished = request.notifyFinish()
+        forwarded = Deferred.fromCoroutine(self._forward(request, peer))
+        finished.addErrback(lambda _: forwarded.cancel())
         return NOT_DONE_YET
 
-    async def _forward(self, request: HttpRequest, peer: str, address: str) -> None:
+    async def _forward(self, request: HttpRequest, peer: str) -> None:
         policy = request.channel.site.policy
-        # A request stays pending when its client leaves, because the server still works on it.
-        closed = request.notifyFinish().addErrback(lambda _: None)
         message = _encode_request(request, peer)
-        turns = self._turns.setdefault(address, DeferredSemaphore(MAX_CONNECTIONS))
-        exchange = turns.run(lambda: self._connections.run(self._exchange, message))
-        self._pending[address] += 1
+        is_head = request.method == b"HEAD"
+
+        def report(failure: Failure) -> None:
+            policy.report("accounts_failed", peer, type(failure.value).__name__)
+
+        def start() -> Deferred[_Response | None]:
+            exchange = Deferred.fromCoroutine(self._exchange(message))
+            exchange.addTimeout(TIMEOUT_SECONDS, self._clock)
+            # A server that hangs is reported even if the client has given up.
+            return exchange.addCallback(_parse_response, is_head).addErrback(report)
+
         try:
-            data = await exchange.addTimeout(TIMEOUT_SECONDS, self._clock)
-            response = _parse_response(data, is_head=request.method == b"HEAD")
-        except Exception as error:
-            policy.report("accounts_failed", peer, type(error).__name__)
-            if not closed.called:
-                _send_error(request, 502)
+            response = await self._limiter.run(address_of(peer), start)
+        except CancelledError:
+            # The client has disconnected.
+            return
+        except Overloaded as refusal:
+            policy.report("accounts_failed", peer, str(refusal))
+            _send_error(request, refusal.status)
+            return
+        if response is None:
+            _send_error(request, 502)
         else:
-            if not closed.called:
-                _send(request, response)
-        finally:
-            self._pending[address] -= 1
-            if not self._pending[address]:
-                del self._pending[address]
-                del self._turns[address]
+            _send(request, response)
 
     async def _exchange(self, message: bytes) -> bytes:
         reader = _ResponseReader()
@@ -180,5 +175,9 @@ def _send(request: HttpRequest, response: _Response) -> None:
 
 
 def _send_error(request: HttpRequest, status: int) -> None:
-    request.setHeader(b"retry-after", b"2")
-    respond(request, status, b'{"error": "Accounts are unavailable. Try again in a few seconds."}')
+    text = b"Accounts are unavailable. Try again in a few seconds."
+    if b"text/html" in (request.getHeader(b"accept") or b""):
+        refuse_for_now(request, status, text)
+    else:
+        request.setHeader(b"retry-after", b"2")
+        respond(request, status, b'{"error": "%b"}' % text)

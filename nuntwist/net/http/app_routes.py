@@ -20,7 +20,8 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.access.tokens.user_ids import anonymous_secret
 from nuntwist.app.routes.matching import Endpoint
 from nuntwist.app.routes.messages import WITHOUT_BODY, Request, Response
-from nuntwist.app.routes.runner import Overloaded, Routes
+from nuntwist.app.routes.runner import Routes
+from nuntwist.base.fair_limiter import Overloaded
 from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import PLAIN_TEXT, send_response
@@ -215,7 +216,7 @@ def _run(routes: Routes, endpoint: Endpoint, request: HttpRequest, given: Reques
     done = routes.run(endpoint, given, address_of(peer))
     done.addCallbacks(
         lambda response: _send(request, response),
-        lambda failure: _refuse(request, failure, policy, peer),
+        lambda failure: _refuse(routes, request, failure, policy, peer),
     )
     finished.addErrback(lambda _: done.cancel())
 
@@ -239,12 +240,15 @@ def _send(request: Any, response: Response) -> None:
     request.finish()
 
 
-def _refuse(request: HttpRequest, failure: Failure, policy: ConnectionPolicy, peer: str) -> None:
+def _refuse(
+    routes: Routes, request: HttpRequest, failure: Failure, policy: ConnectionPolicy, peer: str
+) -> None:
     if failure.trap(Overloaded, CancelledError) is CancelledError:
         # The client has disconnected.
         return
     refusal = failure.value
     assert isinstance(refusal, Overloaded)
-    policy.report("routes_refused", peer, str(refusal))
+    if not routes.is_stopping:
+        policy.report("routes_refused", peer, str(refusal))
     headers = (*PLAIN_TEXT, (b"retry-after", b"%d" % refusal.retry_seconds))
     send_response(request, refusal.status, f"{refusal}\n".encode(), headers)

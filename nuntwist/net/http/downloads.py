@@ -5,6 +5,7 @@ on some ``Range`` headers.
 
 A download writes small pieces, and stops as soon as the socket is full. So a client that reads
 slowly, or has paused a video, holds at most one piece in the node.
+:mod:`nuntwist.net.connection_slots` limits how many downloads run at once.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from twisted.web.server import Request
 from zope.interface import implementer
 
 from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.connection_slots import slot_of
 from nuntwist.net.http.responses import respond, tags_in
 from nuntwist.net.timeouts import below_tls
 
@@ -85,6 +87,25 @@ def begin_download(request: Request, tag: bytes, size: int, content_type: str) -
     return range(0) if request.method == b"HEAD" else part
 
 
+def admit_download(request: Request) -> bool:
+    """Count a response towards the allowance of downloads; return False if there is no room."""
+    channel: Any = request.channel
+    connections = channel.site.policy.connections
+    slot = slot_of(channel.transport)
+    if slot is None:
+        return True
+    request.notifyFinish().addBoth(lambda _: connections.end_download(slot))
+    return bool(connections.begin_download(slot))
+
+
+def forget_file_headers(request: Request) -> None:
+    """Prepare a response for an error, after its headers were set for a file."""
+    for name in (b"disposition", b"encoding", b"range", b"type"):
+        request.responseHeaders.removeHeader(b"content-" + name)
+    request.responseHeaders.removeHeader(b"etag")
+    request.setHeader(b"cache-control", b"no-store")
+
+
 @implementer(IPushProducer)
 class Download:
     """The producer of a response's body.
@@ -96,6 +117,7 @@ class Download:
         self._request = request
         channel: Any = request.channel
         self._channel = channel
+        channel.has_sent_file = True
         self.policy: ConnectionPolicy = channel.site.policy
         self.is_paused = False
         below_tls(channel.transport).bufferSize = SEND_BUFFER_BYTES

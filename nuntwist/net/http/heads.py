@@ -20,6 +20,7 @@ MAX_HEADER_NAME: Final = 128
 names for the life of the process."""
 MAX_TRAILERS: Final = 1 << 10
 """The maximum size of the trailers of a chunked body, in bytes."""
+FIXED_HEAD_LIMIT: Final = "the limit for headers is fixed; check the size of your cookies"
 HEAD_TOO_LARGE: Final = (
     b"431 Request Header Fields Too Large",
     b"the head of a request may have at most 16 KiB, 100 headers with names of 128 bytes, and 100"

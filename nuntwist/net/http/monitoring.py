@@ -69,7 +69,7 @@ class Monitoring(Resource):
     :param links: returns the status of each database's links to other sites.
     :param host: returns the metrics of the disk and the certificates; see :func:`host_metrics`.
     :param jobs: counts the jobs of each database.
-    :param is_app_starting: returns whether the first application process is still starting.
+    :param why_not_ready: returns what the application still lacks, such as a process; or None.
     :ivar is_main_silent: whether this is a worker whose main process does not respond.
     :ivar gather: on a node with workers, collects the metrics of all processes; otherwise None.
     :ivar by_path: the handlers for the main HTTP port, which serves ``/metrics`` only to clients on
@@ -87,7 +87,7 @@ class Monitoring(Resource):
         links: Callable[[], Sequence[LinksReport]] = tuple,
         host: Callable[[], Iterable[Metric]] = tuple,
         jobs: Callable[[], Sequence[JobSummary]] = tuple,
-        is_app_starting: Callable[[], bool] = bool,
+        why_not_ready: Callable[[], str | None] = lambda: None,
     ) -> None:
         super().__init__()
         self.host = host
@@ -97,7 +97,7 @@ class Monitoring(Resource):
         self.frames = frames
         self.links = links
         self.jobs = jobs
-        self._is_app_starting = is_app_starting
+        self._why_not_ready = why_not_ready
         self.pipeline = lines.pipeline
         self.policy = lines.policy
         self.is_main_silent = False
@@ -117,8 +117,8 @@ class Monitoring(Resource):
             return send_response(request, 503, MAIN_SILENT)
         if request.path == b"/healthz":
             return send_response(request, 200, b"ok\n")
-        if request.path == b"/readyz" and self._is_app_starting():
-            return send_response(request, 503, b"not ready: the application process is starting\n")
+        if request.path == b"/readyz" and (reason := self._why_not_ready()):
+            return send_response(request, 503, f"not ready: {reason}\n".encode())
         if request.path == b"/readyz":
             obstacle = self.replica_set().obstacle()
             if obstacle is None or obstacle.is_ready:

@@ -28,7 +28,14 @@ from twisted.web.server import Request
 from nuntwist.base.addresses import peer_name
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.downloads import Download, begin_download, respond_empty
+from nuntwist.net.http.downloads import (
+    WRITE_BYTES,
+    Download,
+    admit_download,
+    begin_download,
+    forget_file_headers,
+    respond_empty,
+)
 from nuntwist.net.http.gzip_cache import MAX_FILE_BYTES, GzipCache
 from nuntwist.net.http.responses import wants_gzip
 
@@ -100,6 +107,8 @@ TYPES: Final = {
 """The content type of each file name extension. The table of ``mimetypes`` is not used, because it
 differs between versions of Python."""
 _COMPRESSIBLE: Final = re.compile(r"^text/|(json|xml|wasm|/[ot]tf)$")
+_PAGE_TYPES: Final = re.compile(r"html|css|javascript|json|wasm|^font/")
+"""A page needs files of these types to work, so they do not count as downloads."""
 _HASHED_FOLDERS: Final = ("_app/immutable/", "_astro/", "_next/static/")
 _HASHED_ASSET: Final = re.compile(
     r"(?:assets|static)/.*[-.]([0-9a-f]{8,32}|[\w-]{8}(?=\.(?:m?js|css|wasm|woff2?)$))\.\w+"
@@ -295,7 +304,14 @@ class PublicFiles:
             request.setHeader(b"content-encoding", b"gzip")
             file = replace(file, size=len(compressed), tag=file.tag + b"z", compressed=compressed)
         unsent = begin_download(request, file.tag, file.size, file.content_type)
-        if unsent is not None:
+        if unsent is None:
+            return
+        is_download = len(unsent) > WRITE_BYTES and not _PAGE_TYPES.search(file.content_type)
+        if is_download and not admit_download(request):
+            forget_file_headers(request)
+            request.setHeader(b"retry-after", b"1")
+            respond_empty(request, 429)
+        else:
             _Download(request, file, unsent, self._queue).send_piece()
 
 
@@ -368,9 +384,7 @@ class _Download(Download):
         if request.startedWriting:
             self._channel.abort("the file cannot be read")
         else:
-            for name in (b"etag", b"content-range", b"content-type"):
-                request.responseHeaders.removeHeader(name)
-            request.setHeader(b"cache-control", b"no-cache")
+            forget_file_headers(request)
             respond_empty(request, 403 if isinstance(error, PermissionError) else 503)
 
     def pauseProducing(self) -> None:

@@ -73,6 +73,14 @@ def send_response(request: Request, code: int, text: bytes, headers: Headers = P
     return NOT_DONE_YET
 
 
+def refuse_for_now(request: Request, code: int, text: bytes) -> int:
+    """Send a temporary refusal. A browser that has navigated to the URL reloads it by itself."""
+    request.setHeader(b"retry-after", b"2")
+    if request.method == b"GET":
+        request.setHeader(b"refresh", b"10")
+    return send_response(request, code, text, cors_headers(request))
+
+
 def send_file(request: Request, text: bytes, headers: Headers) -> int:
     """Send a built-in file, such as the JavaScript client. Use gzip if the client accepts it, and
     respond with 304 if the client's cached copy is current.

@@ -25,7 +25,14 @@ from twisted.web.server import Request
 from nuntwist.database.json_values import is_json, to_json
 from nuntwist.errors import SHOWN, CommandError, ErrorKind
 from nuntwist.net.http.responses import respond, tags_in
-from nuntwist.net.http.rest_session import REFUSED, EventStream, HttpExchange, Problem, ResultStream
+from nuntwist.net.http.rest_session import (
+    REFUSED,
+    TOO_MANY,
+    EventStream,
+    HttpExchange,
+    Problem,
+    ResultStream,
+)
 from nuntwist.net.http.server import count_client
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.registry import Registry
@@ -164,14 +171,14 @@ class RestApi:
         try:
             content: Any = request.content
             if len(content.getvalue()) > (longest := self._pipeline.limits.line):
+                channel: Any = request.channel
+                channel.site.policy.report("oversized", peer, "raise NUN_MAX_LINE")
                 raise Problem.of(ErrorKind.TOO_LARGE, f"a body may have at most {longest} bytes")
             database, call = _translate(request, self._pipeline.dispatcher.registry)
             credentials = LoginParams(database, **_credentials(request))
             login = methods.login(credentials, may_be_new=False, visitor=_visitor(request))
             if not count_client(request, behind):
-                raise Problem.of(
-                    ErrorKind.RATE_LIMITED, "there are too many requests from your address"
-                )
+                raise Problem(TOO_MANY)
         except Problem as problem:
             problem.send(request)
             return

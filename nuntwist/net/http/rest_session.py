@@ -12,6 +12,7 @@ cannot read an error status and never reconnects after one, so it receives error
 from __future__ import annotations
 
 import re
+from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
 
@@ -29,7 +30,7 @@ from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.connection_slots import slot_of
 from nuntwist.net.http.responses import encoded, is_current, respond
 from nuntwist.net.http.server import admits_admin
-from nuntwist.net.timeouts import PING_SECONDS
+from nuntwist.net.timeouts import PING_SECONDS, unsent_bytes
 from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.calls.call import Call
@@ -42,6 +43,11 @@ REFUSED: Final = b"refused"
 """The name and id of the event that reports a permanent error. A browser that reconnects with this
 id gets status 204, which stops it from retrying."""
 RETRY_MS: Final = 2_000
+TOO_MANY: Final = Error(
+    ErrorKind.RATE_LIMITED,
+    b"there are too many requests from your address",
+    details={"retry_after_ms": 1000},
+)
 _DIGEST: Final = re.compile(rb'"digest":"([^"]*)"')
 _ENDED: Final = Error(ErrorKind.UNAVAILABLE, b"the session was ended")
 
@@ -260,7 +266,8 @@ class EventStream(HttpExchange):
 
     def pauseProducing(self) -> None:
         """Pause the session's output, because the send buffer is full."""
-        self.pipeline.connections.set_paused(self.session, True)
+        unsent = partial(unsent_bytes, self.request.transport)
+        self.pipeline.connections.set_paused(self.session, True, unsent)
 
     def resumeProducing(self) -> None:
         self.pipeline.connections.set_paused(self.session, False)

@@ -31,7 +31,7 @@ from nuntwist.net.http.console import CONSOLE, console_paths, console_response
 from nuntwist.net.http.nuntwist_js import MODULES, module_response
 from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
 from nuntwist.net.http.public_dir import PublicFiles
-from nuntwist.net.http.responses import cors_headers, send_file, send_response
+from nuntwist.net.http.responses import cors_headers, refuse_for_now, send_file, send_response
 from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.rest_session import Problem
@@ -46,7 +46,7 @@ REST_HEADERS: Final = (
     (b"x-content-type-options", b"nosniff"),
 )
 USAGE: Final = b"POST commands, or GET / for a page\n"
-TOO_MANY: Final = b"there are too many requests from your address\n"
+FULL: Final = b"The server is full at the moment. Try again in a few seconds.\n"
 FOREIGN_ROUTE_HOST: Final = (
     "routes do not respond to this host; name it with nun-db dev --allow-host, or in"
     " NUN_ROUTE_HOSTS"
@@ -129,14 +129,14 @@ class HttpResource(Resource):
         if self._accounts and request.target.startswith(ACCOUNTS_ROOT):
             behind, peer = _client_of(request)
             if not count_client(request, behind):
-                return _refuse(request, 429, TOO_MANY)
+                return refuse_for_now(request, 429, FULL)
             return self._accounts.render(request, peer)
         if self._routes and (endpoints := find_endpoints(self._routes, request.target)):
             if not self._route_hosts.admit_host(asked):
                 return _refuse_host(request, asked, is_rest=False, reason=FOREIGN_ROUTE_HOST)
             behind, peer = _client_of(request)
             if not count_client(request, behind):
-                return _refuse(request, 429, TOO_MANY)
+                return refuse_for_now(request, 429, FULL)
             return serve_route(self._routes, endpoints, request, peer, self.origins)
         is_rest = path.startswith(b"/v1/") and path != OPENAPI
         if not self.origins.admit_host(asked, request.isSecure()):
@@ -170,7 +170,7 @@ class HttpResource(Resource):
             return send_response(request, 308, b"", ((b"location", b".." + CONSOLE),))
         if self._files is not None:
             if not count_client(request, _client_of(request)[0]):
-                return _refuse(request, 429, TOO_MANY)
+                return refuse_for_now(request, 429, FULL)
             if self._files.serve(request):
                 return NOT_DONE_YET
         if path == b"/":
@@ -239,7 +239,7 @@ class HttpResource(Resource):
         if request.method == b"OPTIONS":
             return send_response(request, 200, b"", (*cors_headers(request), *PREFLIGHT))
         if not count_client(request, behind):
-            return _refuse(request, 429, TOO_MANY)
+            return refuse_for_now(request, 429, FULL)
         assert request.content is not None
         CommandRequest(request, self._pipeline, peer).run(request.content.read())
         return NOT_DONE_YET

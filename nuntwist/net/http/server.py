@@ -32,14 +32,15 @@ from twisted.web.server import Request, Site
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
+from nuntwist.net.busy_response import busy_response
 from nuntwist.net.connection import RateLimiter
-from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.connection_limits import OVERLOADED, ConnectionPolicy
 from nuntwist.net.connection_slots import IdleState, slot_of
 from nuntwist.net.http import heads
 from nuntwist.net.http.heads import HEAD_TOO_LARGE
 from nuntwist.net.http.responses import SERVER, cors_headers, plain_response
 from nuntwist.net.large_requests import LARGE_BYTES, NO_ROOM
-from nuntwist.net.timeouts import abort_if_abandoned, unsent_bytes
+from nuntwist.net.timeouts import abort_if_abandoned, is_quiet, unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.sessions.cpu_usage import CpuAccount
@@ -80,13 +81,7 @@ def count_client(request: Request, behind: str | None) -> bool:
     :param behind: the address of the client behind a trusted proxy; None if there is none.
     """
     channel: Any = request.channel
-    connections = channel.site.policy.connections
-    transport = channel.transport
-    if not connections.admit(transport, behind):
-        return False
-    if behind is not None:
-        request.notifyFinish().addBoth(lambda _: connections.return_to_proxy(transport))
-    return True
+    return bool(channel.site.policy.connections.admit(channel.transport, behind))
 
 
 def admits_admin(request: Request) -> bool:
@@ -210,7 +205,10 @@ class HttpRequest(Request):
         if size > limit:
             self.content = BytesIO()
             text = b"a body may have at most %d bytes\n" % limit
-            self.channel.refuse(b"413 Content Too Large", text)
+            advice = f"the limit of {limit:,} bytes is fixed, unless it is the max_bytes of a route"
+            if limit == self.channel.site.body_limit:
+                advice = f"raise NUN_MAX_LINE, or the max_bytes of the route, above {limit:,} bytes"
+            self.channel.refuse(b"413 Content Too Large", text, advice)
         return size <= limit and not self.channel.is_closing
 
 
@@ -248,6 +246,8 @@ class HttpConnection(HTTPChannel):
     """Whether the transport has asked for a pause, because its send buffer is full."""
     _lacks_memory = False
     """Whether the rest of a large body has to wait for memory."""
+    has_sent_file = False
+    """Whether the latest response was a file."""
     _input = b""
     """Input that has not been passed to Twisted's parser yet."""
     _head = b""
@@ -261,6 +261,14 @@ class HttpConnection(HTTPChannel):
         super().connectionMade()
         self._slot = slot_of(self.transport)
         self._offer_slot()
+
+    @cached_property
+    def _is_from_proxy(self) -> bool:
+        return self._policy.trusted.includes(getattr(self.getPeer(), "host", None))
+
+    def _count_for(self, peer: str) -> None:
+        if self._slot is not None and self._is_from_proxy:
+            self._policy.connections.reassign(self._slot, peer)
 
     def _offer_slot(self) -> None:
         """Let a new connection take this one's slot, until more input arrives."""
@@ -402,13 +410,19 @@ class HttpConnection(HTTPChannel):
             self.transport.pauseProducing()
             return
         scheduler = self.site.pipeline.scheduler
+        is_first_get = self._account is None and self._input.startswith(b"GET ")
         if self._account is None or not (self.requests or self._buffer):
             self.client_address = self._policy.peer_in(self.transport, self._input)
             address = address_of(self.client_address)
             self._account = scheduler.accounts.of(address)
+            self._count_for(self.client_address)
         account = self._account
         scheduler.open_turn()
-        if not scheduler.run_now(account, self._feed):
+        if is_first_get and self._is_from_proxy and self._policy.connections.is_crowded:
+            # A proxy opens a connection for each image. In the scheduler's queue, those that will
+            # be refused would take the last slots. The rate of accepting limits this work.
+            self._feed()
+        elif not scheduler.run_now(account, self._feed):
             self._is_queued = True
             self.transport.pauseProducing()
             scheduler.submit(account, self._feed_in_turn)
@@ -497,7 +511,7 @@ class HttpConnection(HTTPChannel):
 
     def headerReceived(self, line: bytes) -> bool:
         if line.find(b":") > heads.MAX_HEADER_NAME:
-            self.refuse(*HEAD_TOO_LARGE)
+            self.refuse(*HEAD_TOO_LARGE, advice=heads.FIXED_HEAD_LIMIT)
             return False
         try:
             received: bool = super().headerReceived(line)
@@ -508,25 +522,31 @@ class HttpConnection(HTTPChannel):
         return received
 
     def lineLengthExceeded(self, line: bytes) -> None:
-        self.refuse(*HEAD_TOO_LARGE)
+        self.refuse(*HEAD_TOO_LARGE, advice=heads.FIXED_HEAD_LIMIT)
 
     def _respondToBadRequestAndDisconnect(self) -> None:
         """Reject a malformed request with an explanation; Twisted's own 400 response has none."""
         too_large = self._receivedHeaderSize > self.totalHeadersSize
         if too_large or self._receivedHeaderCount > self.maxHeaders:
-            self.refuse(*HEAD_TOO_LARGE)
+            self.refuse(*HEAD_TOO_LARGE, advice=heads.FIXED_HEAD_LIMIT)
         else:
             self.refuse(b"400 Bad Request", b"this is not a valid HTTP/1.1 request\n")
 
-    def refuse(self, status: bytes, text: bytes) -> None:
-        """Reject an incomplete or invalid request, and close the connection."""
+    def refuse(self, status: bytes, text: bytes, advice: str = "") -> None:
+        """Reject an incomplete or invalid request, and close the connection.
+
+        :param advice: for the server log, if the request has exceeded a size limit.
+        """
         if self.is_closing:
             return
+        if advice:
+            self._policy.report("oversized", self.client_address, advice)
         # Setting paused makes Twisted's parser stop after the current line.
         self.is_closing = self.paused = True
         self._policy.forget(self)
         request = self.requests[-1] if self.requests else None
-        self.transport.write(plain_response(status, text, request))
+        for_page = busy_response(self._input) if (status, text) == OVERLOADED else None
+        self.transport.write(for_page or plain_response(status, text, request))
         # Free the input now: the connection may linger, and the memory limit no longer counts it.
         self._input = b""
         if request is not None:
@@ -536,7 +556,7 @@ class HttpConnection(HTTPChannel):
 
     def allHeadersReceived(self) -> None:
         if heads.has_too_many_parameters(self._path):
-            self.refuse(*HEAD_TOO_LARGE)
+            self.refuse(*HEAD_TOO_LARGE, advice=heads.FIXED_HEAD_LIMIT)
             return
         if self.length is None:
             # Limit the trailers, which nothing reads. Twisted would keep 64 KiB of them, with an
@@ -544,6 +564,8 @@ class HttpConnection(HTTPChannel):
             decoder: Any = self._transferDecoder
             decoder._maxTrailerHeadersSize = heads.MAX_TRAILERS
             decoder._trailerHeaders = deque(maxlen=0)
+        self.has_sent_file = False
+        self._policy.downloads.cancel(self)
         self._policy.handshakes.cancel(self)
         self._policy.commands.start(self)
         super().allHeadersReceived()
@@ -568,6 +590,7 @@ class HttpConnection(HTTPChannel):
         if self.persistent:
             self._is_responding = False
         super().requestDone(request)
+        self._count_for(peer_name(self.transport))
         self._offer_slot()
         self.count_input()
         if self._input:
@@ -591,6 +614,10 @@ class HttpConnection(HTTPChannel):
             self.abort("handshake")
         elif self.requests or self._buffer.strip(b"\r\n"):
             self.refuse(*TOO_SLOW)
+        elif self.has_sent_file and not is_quiet(self.transport):
+            # The response is finished, but the end of the file is still on its way.
+            self.pause_download()
+            return None
         else:
             # The connection is idle between two requests.
             self.loseConnection()

@@ -22,16 +22,28 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.base.fair_limiter import Overloaded
 from nuntwist.commit.journal import Staleness
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import FileRecord
-from nuntwist.errors import INTERNAL, NOT_CAUGHT_UP, CommandError, ErrorKind, StorageUnavailable
+from nuntwist.errors import (
+    INTERNAL,
+    NOT_CAUGHT_UP,
+    CommandError,
+    ErrorKind,
+    StorageUnavailable,
+)
 from nuntwist.files.checksum import Checksum
 from nuntwist.files.signing import ticket_of, url_signature
 from nuntwist.files.transfers import NO_SUCH_FILE, FileTransfers
-from nuntwist.net.http.downloads import Download, begin_download
+from nuntwist.net.http.downloads import (
+    Download,
+    admit_download,
+    begin_download,
+    forget_file_headers,
+)
 from nuntwist.net.http.responses import respond, send_response
-from nuntwist.net.http.rest_session import Problem
+from nuntwist.net.http.rest_session import TOO_MANY, Problem
 from nuntwist.net.http.server import HttpRequest, count_client
 from nuntwist.operations.uploads import URL_SECONDS
 from nuntwist.pipeline.pipeline import Pipeline
@@ -96,7 +108,8 @@ class FileRequest:
             send_response(request, 204, b"", PREFLIGHT)
             return
         try:
-            self._admit(behind)
+            if not count_client(request, behind):
+                raise Problem(TOO_MANY)
             handler = self._route()
         except Problem as problem:
             problem.send(request)
@@ -104,14 +117,6 @@ class FileRequest:
         finished = request.notifyFinish()
         handled = Deferred.fromCoroutine(handler).addErrback(self._fail)
         finished.addErrback(lambda _: handled.cancel())
-
-    def _admit(self, behind: str | None) -> None:
-        if not self._files.threads.has_room(self._address):
-            self._request.channel.site.policy.report("transfers_refused", self._address)
-        elif count_client(self._request, behind):
-            return
-        self._request.setHeader(b"retry-after", b"1")
-        raise Problem.of(ErrorKind.RATE_LIMITED, "there are too many requests from your address")
 
     def _route(self) -> Coroutine[Any, Any, None]:
         request = self._request
@@ -148,7 +153,7 @@ class FileRequest:
         if not data and offset != record.size:
             raise CommandError(b"the chunk is empty")
         offset, receipt = await self._files.receive(
-            database, self._file_id, offset, data, self._address
+            database, self._file_id, offset, data, self._address, is_admitted=offset > 0
         )
         result = {"offset": offset} if receipt is None else {"offset": offset, "receipt": receipt}
         respond(self._request, 200, json.encode(result))
@@ -164,6 +169,8 @@ class FileRequest:
         unsent = begin_download(request, self._file_id.encode(), record.size, content_type)
         if unsent is None:
             return
+        if not admit_download(request):
+            raise CommandError(TOO_MANY)
         request.setHeader(b"content-disposition", disposition)
         download = _StoredDownload(request)
         try:
@@ -179,10 +186,12 @@ class FileRequest:
         most = length = self._files.store.read_bytes
         if not unsent:
             # HEAD reads zero bytes, so that it fails like GET if the object is missing.
-            await read(0, 0)
+            await read(0, 0, is_admitted=False)
         while unsent:
             await download.drained
-            download.chunk = await read(unsent.start, min(length, len(unsent)))
+            size = min(length, len(unsent))
+            has_begun = bool(self._request.startedWriting)
+            download.chunk = await read(unsent.start, size, is_admitted=has_begun)
             if length >= len(unsent):
                 # The last chunk of a damaged object is withheld, so that the download fails.
                 checksum = download.checksum.extended(download.chunk)
@@ -244,14 +253,15 @@ class FileRequest:
         error = INTERNAL
         if isinstance(failure.value, CommandError):
             error = failure.value.error
+        elif failure.check(Overloaded):
+            request.channel.site.policy.report("transfers_refused", self._address)
+            error = TOO_MANY
         else:
             _logger.failure("the transfer of a file has failed", failure)
         if request.startedWriting:
             request.channel.abort("the file cannot be read")
             return
-        for name in (b"etag", b"content-range", b"content-disposition"):
-            request.responseHeaders.removeHeader(name)
-        request.setHeader(b"cache-control", b"no-store")
+        forget_file_headers(request)
         Problem(error).send(request)
 
 

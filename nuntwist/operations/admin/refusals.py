@@ -2,24 +2,29 @@
 
 A refusal is recorded when it is sent. So the node to which the client is connected records it, with
 the client's address, even if the primary made the decision. Values and tokens are never recorded.
+
+A limit that refuses a visitor is also written to the server log, with its setting.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec import structs
+from twisted.logger import Logger
 
 from nuntwist.access.policy import Action
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.clock import IClock
+from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SIGNED
 from nuntwist.database.queries.query import IndexQuery
-from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.errors import ALREADY_LOGGED, CommandError, Error, ErrorKind
 from nuntwist.operations.common import shown, standing_of
+from nuntwist.operations.plugin_types import REFUSED
 from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.protocol.calls.requests import Credentials, Transaction, Write
 from nuntwist.protocol.calls.results import Refusal, RefusalList
@@ -29,12 +34,8 @@ MAX_REFUSALS: Final = 100
 """The number of distinct refusals that are kept."""
 MAX_REASON: Final = 500
 MAX_ROLES: Final = 10
-_KINDS: Final = (
-    ErrorKind.UNAUTHORIZED,
-    ErrorKind.FORBIDDEN,
-    ErrorKind.RATE_LIMITED,
-    ErrorKind.TOO_LARGE,
-)
+_LIMIT_KINDS: Final = (ErrorKind.RATE_LIMITED, ErrorKind.TOO_LARGE)
+_KINDS: Final = (ErrorKind.UNAUTHORIZED, ErrorKind.FORBIDDEN, *_LIMIT_KINDS)
 """The kinds of error that are recorded as refusals. Errors from access rules, logins and function
 calls are recorded whatever their kind."""
 _REQUESTS: Final = {
@@ -60,6 +61,7 @@ _ON_KEYS: Final = (
 )
 """The operations whose first argument is safe to record, because it is a key, a pattern or a
 function name. The first argument of any other operation may be a secret."""
+_logger = Logger()
 
 
 @dataclass(eq=False)
@@ -70,6 +72,7 @@ class Refusals:
     clock: IClock
     # The count and the latest time of each refusal, with the most recent refusal last.
     _latest: dict[Refusal, tuple[int, float]] = field(default_factory=dict)
+    _throttle: LogThrottle = field(default_factory=LogThrottle)
 
     @operation(Needs.ADMIN, reads=False)
     def refusals(self, session: Session) -> RefusalList:
@@ -121,6 +124,30 @@ class Refusals:
         self._latest[refusal] = count + 1, self.clock.wall()
         if len(self._latest) > MAX_REFUSALS:
             del self._latest[next(iter(self._latest))]
+        if error.kind in _LIMIT_KINDS and (is_login or principal.is_visitor):
+            self._log_limit(refusal, error)
+
+    def _log_limit(self, refusal: Refusal, error: Error) -> None:
+        """Warn of each limit at most once a minute, unless the application itself has refused."""
+        if error.limit == ALREADY_LOGGED or error.code == REFUSED:
+            return
+        remedy = "this limit is fixed"
+        reason: Hashable = refusal.request
+        if error.limit:
+            place = "" if error.limit.startswith("NUN_") else " in the rules"
+            remedy = f"if they are ordinary users, raise {error.limit}{place}"
+            # Clients cannot invent any of these, so the number of messages is bounded.
+            reason = error.limit, refusal.database, refusal.template
+        if count := self._throttle.add(self.clock.seconds(), reason):
+            _logger.warn(
+                "visitors of the database {name!r} are refused at a limit: {why!r}; {remedy}."
+                " Refusals: {count}, the last one from {address}",
+                name=refusal.database,
+                why=refusal.reason,
+                remedy=remedy,
+                count=count,
+                address=refusal.address,
+            )
 
     def _login(self, call: Call) -> tuple[bytes | None, bytes | None, bytes]:
         """Return the database and the user of a failed login, and a hint to append to its error.

@@ -63,6 +63,7 @@ class StatusOperations:
             not_serving=replica_set.not_serving(),
             obstacle=None if obstacle is None else str(obstacle),
             workers=self.workers(),
+            memory_warning=self.catalogue.memory.warning,
         )
 
     @operation(Needs.ADMIN, reads=False)

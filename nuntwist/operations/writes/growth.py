@@ -27,7 +27,7 @@ from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.base.recent import Recent
 from nuntwist.database.database import StoredDatabase
-from nuntwist.errors import Error, ErrorKind
+from nuntwist.errors import ALREADY_LOGGED, Error, ErrorKind
 from nuntwist.links.crdt import CrdtKind
 from nuntwist.links.site import record_of
 from nuntwist.operations.writes.plan import Author, PlannedChange
@@ -158,10 +158,12 @@ class GrowthLimit:
         if cost.is_of_job:
             reason = f"this job writes for the visitor whose call scheduled it, and {reason}"
         if cost.total <= cost.rate.amount:
-            return rule_error(rule, "write", reason, ErrorKind.RATE_LIMITED, retry_after_ms=wait)
+            return rule_error(
+                rule, "write", reason, ErrorKind.RATE_LIMITED, ALREADY_LOGGED, retry_after_ms=wait
+            )
         reason += f", so one request cannot add {cost.total:,} bytes"
         return structs.replace(
-            rule_error(rule, "write", reason, ErrorKind.TOO_LARGE), code=NEVER_FITS
+            rule_error(rule, "write", reason, ErrorKind.TOO_LARGE, ALREADY_LOGGED), code=NEVER_FITS
         )
 
     def charge(self, cost: Cost) -> None:
@@ -188,7 +190,7 @@ class GrowthLimit:
             _logger.warn(
                 "writes from {address} that add data to the database {name} are refused: its"
                 ' visitors have reached [auth] growth = "{rate}". If it is your proxy, add it to'
-                " NUN_TRUSTED_PROXIES; otherwise block the address, or raise growth in the rules",
+                " NUN_TRUSTED_PROXIES; otherwise raise growth in the rules",
                 address=cost.address,
                 name=cost.database.name.decode(),
                 rate=cost.rate.text,

@@ -140,23 +140,37 @@ def apply_rule(
     # A plugin's trusted command may write on behalf of a visitor, but has unrestricted rights
     # instead of a VisitorPolicy. The limits for visitors do not apply to its values.
     is_limited = isinstance(author.policy, VisitorPolicy)
-    user = None
     if author.principal.is_visitor:
         refuse_unbounded(rule, "write")
-        user = author.principal.user
     value_checks.check(rule, value, "write", is_limited)
     if rule.node_fields:
-        if not author.sets_node_fields:
-            value = without_paths(value, rule.node_fields)
-            if rule.owner is not None and isinstance(write, StagedSet):
-                value = with_paths(value, {rule.owner: write.owner})
-        value = value_checks.with_fields(
-            rule, database, key, value, old, user, now, is_back_end=not is_limited
-        )
-        if rule.file is not None:
-            value = with_paths(value, {FILE_FIELD: None if file is None else file.field})
+        value = with_node_fields(author, database, rule, write, old, value, now, file)
     if rule.array_filters and (error := value_checks.oversized_array(rule, key, value)):
         raise CommandError(error)
+    return value
+
+
+def with_node_fields(
+    author: Author,
+    database: StoredDatabase,
+    rule: KeyRule,
+    write: Write,
+    old: LogEntry | None,
+    value: bytes,
+    now: float,
+    file: Attachment | None,
+) -> bytes:
+    """Return a JSON object with the fields that the node fills in. The arguments are those of
+    :func:`apply_rule`."""
+    user = author.principal.user if author.principal.is_visitor else None
+    is_back_end = not isinstance(author.policy, VisitorPolicy)
+    if not author.sets_node_fields:
+        value = without_paths(value, rule.node_fields)
+        if rule.owner is not None and isinstance(write, StagedSet):
+            value = with_paths(value, {rule.owner: write.owner})
+    value = value_checks.with_fields(rule, database, write.key, value, old, user, now, is_back_end)
+    if rule.file is not None:
+        value = with_paths(value, {FILE_FIELD: None if file is None else file.field})
     return value
 
 

@@ -61,7 +61,7 @@ from nuntwist.database.database import (
 from nuntwist.database.file_records import record_key
 from nuntwist.database.json_values import to_json
 from nuntwist.database.versions import ANY_VERSION, version_of
-from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.errors import ALREADY_LOGGED, CommandError, Error, ErrorKind
 from nuntwist.links.site_registry import Sites
 from nuntwist.operations.writes import rule_checks
 from nuntwist.operations.writes.attachments import (
@@ -90,6 +90,11 @@ MAX_TTL: Final = 100 * 366 * 86_400_000
 _NO_ARBITER: Final = b"An conflitct happend and there is no arbiter client not connected"
 _MEMORY_FULL: Final = Error(
     ErrorKind.TOO_LARGE, b"the memory of the node is full: remove keys, or raise NUN_MAX_MEMORY"
+)
+_MEMORY_FULL_FOR_VISITOR: Final = Error(
+    ErrorKind.TOO_LARGE,
+    b"the memory of the node is full, so nothing can be added now",
+    limit=ALREADY_LOGGED,
 )
 _READ: Final = Action.READ
 _logger = Logger()
@@ -272,12 +277,16 @@ class Writer:
         # size.
         plan.read += 0 if kind.replaces else len(held or b"")
         if plan.read > self.limits.line:
-            raise CommandError(b"the values to merge into are too long", ErrorKind.TOO_LARGE)
+            raise CommandError(
+                b"the values to merge into are too long", ErrorKind.TOO_LARGE, limit="NUN_MAX_LINE"
+            )
         value = None if kind.compute is None else kind.compute(held, write)
         rule = plan.key_rules.get(key)
         if rule is not None and held and isinstance(write, UploadMerge):
             value = merge_upload(rule, to_json(held), given_text(write))
-        now = 0.0 if rule is None else self.clock.wall()
+        now = 0.0
+        if rule is not None:
+            now = write.time if isinstance(write, StagedSet) else self.clock.wall()
         if write.source != "node":
             recreates = isinstance(write, StagedSet) and write.recreates
             kept = None if recreates else old
@@ -469,12 +478,13 @@ class Writer:
         """Raise CommandError if a value is too long to be sent to a client."""
         if value is not None and len(value) > self.limits.line:
             text = b"value too long: the limit is %d bytes" % self.limits.line
-            raise CommandError(text, ErrorKind.TOO_LARGE)
+            raise CommandError(text, ErrorKind.TOO_LARGE, limit="NUN_MAX_LINE")
 
     def check_room(self, author: Author, size: int) -> None:
         """Raise CommandError if the node's memory has no room for ``size`` more bytes."""
-        if not self.catalogue.memory.fits(size, is_visitor=bool(author.charged_address)):
-            raise CommandError(self._memory_refusal())
+        is_for_visitor = bool(author.charged_address)
+        if not self.catalogue.memory.fits(size, is_visitor=is_for_visitor):
+            raise CommandError(self._memory_refusal(is_for_visitor))
 
     def _lack_of_room(
         self, author: Author, database: StoredDatabase, changes: Collection[PlannedChange]
@@ -489,10 +499,10 @@ class Writer:
             more = _growth(database, changes)
             is_for_visitor = author.principal.is_visitor or bool(author.charged_address)
             if not memory.fits(more, is_visitor=is_for_visitor):
-                return self._memory_refusal()
+                return self._memory_refusal(is_for_visitor)
         return self._over_quota(database, changes) if database.usage.has_quota else None
 
-    def _memory_refusal(self) -> Error:
+    def _memory_refusal(self, is_for_visitor: bool) -> Error:
         """Count a write that does not fit, and return its error; warn at most once a minute."""
         self.counters.memory_refusals += 1
         if self._memory_log.add(self.clock.seconds()):
@@ -503,7 +513,7 @@ class Writer:
                 limit=self.catalogue.memory.limit,
                 percent=VISITOR_PERCENT,
             )
-        return _MEMORY_FULL
+        return _MEMORY_FULL_FOR_VISITOR if is_for_visitor else _MEMORY_FULL
 
     def _over_quota(
         self, database: StoredDatabase, changes: Collection[PlannedChange]
@@ -526,7 +536,7 @@ class Writer:
                 keys=usage.keys,
                 size=usage.size,
             )
-        return Error(ErrorKind.TOO_LARGE, refusal)
+        return Error(ErrorKind.TOO_LARGE, refusal, limit=ALREADY_LOGGED)
 
     # -- apply ---------------------------------------------------------------------------------
 

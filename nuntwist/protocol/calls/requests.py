@@ -73,12 +73,14 @@ class StagedSet(Write, gc=False):
     :ivar owner: the user for the field that the rules name with ``owner``; None for the usual one.
     :ivar patch: the patch, if the call's last write of the key is a merge.
     :ivar drops_file: whether a merge of the call has removed the key's stored file.
+    :ivar time: when the call began, in seconds since 1970, for ``created`` and ``updated``.
     """
 
     recreates: bool = False
     owner: str | None = None
     patch: bytes | None = None
     drops_file: bool = False
+    time: float = 0.0
 
 
 class Transaction(Struct, array_like=True, tag=True):

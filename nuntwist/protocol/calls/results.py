@@ -335,6 +335,7 @@ class SetState(NamedTuple):
     :ivar not_serving: why the data here is not kept up to date; None if it is.
     :ivar obstacle: why this node cannot accept writes; None if it can.
     :ivar workers: the worker processes of this node.
+    :ivar memory_warning: says that the data is near its memory limit, or at it; otherwise None.
     """
 
     view: SetView
@@ -346,6 +347,7 @@ class SetState(NamedTuple):
     not_serving: str | None
     obstacle: str | None
     workers: Sequence[WorkerView]
+    memory_warning: str | None
 
 
 class Metrics(NamedTuple):

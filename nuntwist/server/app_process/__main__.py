@@ -10,7 +10,7 @@ import signal
 import sys
 from pathlib import Path
 
-_KILL_GROUP_AT_EOF = "trap '' HUP INT TERM; read line; kill -s KILL 0"
+_KILL_GROUP_AT_EOF = "trap '' HUP INT TERM USR1; read line; kill -s KILL 0"
 
 
 def _end_with_node() -> None:
@@ -28,7 +28,7 @@ def main() -> None:
     os.setsid()
     # A service manager may signal all processes at once, but running jobs should finish. Unlike
     # SIG_IGN, a handler is not inherited by the programs that the application starts.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1):
         signal.signal(number, lambda *_: None)
     # The programs that the application starts must inherit neither the channel nor the log pipe.
     for descriptor in (3, 4):

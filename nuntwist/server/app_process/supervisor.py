@@ -77,9 +77,9 @@ class AppSupervisor(Executor):
                 return process if process.responds else None
         return None
 
-    def may_start(self, name: str) -> bool:
-        """Whether a process can start a task with this ``name`` now."""
-        return self._current() is not None and super().may_start(name)
+    def is_ready(self) -> bool:
+        """Whether there is a process in which tasks can start."""
+        return self._current() is not None
 
     def start(self, execution: Execution) -> None:
         """Send a task to the current process, or start a process for one that must run alone."""

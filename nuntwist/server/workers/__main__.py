@@ -17,9 +17,9 @@ def _end_with_main_process() -> None:
 
 def main() -> None:
     """Read the worker's pickled configuration from standard input, and run the worker."""
-    # Ignore SIGINT and SIGHUP. A terminal sends them to all processes of the node, but only the
-    # main process should handle them.
-    for number in (signal.SIGINT, signal.SIGHUP):
+    # A terminal or a service manager sends these signals to all processes of the node, but only
+    # the main process should handle them.
+    for number in (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1):
         signal.signal(number, signal.SIG_IGN)
     plan = sys.stdin.buffer.read(int.from_bytes(sys.stdin.buffer.read(4), "big"))
     threading.Thread(target=_end_with_main_process, name="main process", daemon=True).start()

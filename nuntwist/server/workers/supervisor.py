@@ -93,6 +93,7 @@ class WorkerProcess(ChildProcess):
     :param descriptors: those of the listening sockets, and then that of the load table.
     :param on_exit: called with the number of a worker whose process has ended.
     :param handlers: the functions that the worker may call, by name.
+    :param why_not_ready: returns why the main process is not ready, which the worker reports too.
     :ivar channel: the channel to the most recently started process.
     :ivar restarts: how often the process has exited, or could not be started.
     """
@@ -103,6 +104,7 @@ class WorkerProcess(ChildProcess):
         descriptors: Sequence[int],
         on_exit: Callable[[int], object],
         handlers: Mapping[str, Callable[..., Any]],
+        why_not_ready: Callable[[], str | None],
         reactor: Any,
         clock: IClock,
     ) -> None:
@@ -111,6 +113,7 @@ class WorkerProcess(ChildProcess):
         self._plan = plan
         self._descriptors = descriptors
         self._on_exit = on_exit
+        self._why_not_ready = why_not_ready
         self._handlers = {**handlers, "ready": self._ready}
         self.channel = Channel({})
         self._takes_clients = False
@@ -145,7 +148,8 @@ class WorkerProcess(ChildProcess):
     def _check(self) -> None:
         # Ignore a failed health check. It fails only if the worker has exited, which
         # ``_on_end`` handles.
-        self.channel.call("check").addCallbacks(self._checked, lambda _: None)
+        checked = self.channel.call("check", self._why_not_ready())
+        checked.addCallbacks(self._checked, lambda _: None)
 
     def _checked(self, obstacle: str | None) -> None:
         self._obstacle = obstacle
@@ -209,6 +213,7 @@ class Workers(Service):
     :param run_operation: runs an admin command that a worker has relayed.
     :param summarize: describes the committed log of the main process, for a worker to compare.
     :param own_metrics: returns the metrics of the main process.
+    :param why_not_ready: returns what the application lacks in the main process; or None.
     """
 
     def __init__(
@@ -220,6 +225,7 @@ class Workers(Service):
         run_operation: Callable[..., Deferred[Any]],
         summarize: Callable[[int], object],
         own_metrics: Callable[[], list[Metric]],
+        why_not_ready: Callable[[], str | None],
         reactor: Any,
         clock: IClock,
     ) -> None:
@@ -242,6 +248,7 @@ class Workers(Service):
                     descriptors=descriptors,
                     on_exit=on_exit,
                     handlers=handlers,
+                    why_not_ready=why_not_ready,
                     reactor=reactor,
                     clock=clock,
                 )

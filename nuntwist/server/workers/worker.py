@@ -52,6 +52,7 @@ class WorkerService(NodeService):
         super().__init__(plan.config, reactor)
         self._plan = plan
         self._inherited = count(CHANNEL + 1)
+        self._why_main_not_ready: str | None = None
 
     def _warn_of_settings(self, warnings: Iterable[str]) -> None:
         """Do nothing, because the main process has logged the warnings."""
@@ -93,9 +94,13 @@ class WorkerService(NodeService):
         self._logger.critical("{sentence}", sentence=sentence)
         exit_with_failure()
 
-    def _checked(self) -> str | None:
+    def _why_not_ready(self) -> str | None:
+        return super()._why_not_ready() or self._why_main_not_ready
+
+    def _checked(self, why_main_not_ready: str | None) -> str | None:
         """Handle a health check from the main process. Return the reason why this worker cannot
         accept writes, or None if it can."""
+        self._why_main_not_ready = why_main_not_ready
         if self._replicas.has_left:
             # Exiting loses nothing: the main process has the data, and starts a new worker with an
             # empty directory.

@@ -9,7 +9,7 @@ its first entry.
 Life cycle of a log (:class:`~nuntwist.storage.oplog.log.FileOplog`):
 
 1. ``open`` verifies every record. An incomplete record at the very end (a *torn tail*) is
-   truncated, because its writes were never acknowledged. With any other damage or gap, the node
+   truncated, unless it is known to have been flushed. With any other damage or gap, the node
    does not start.
 2. ``append`` writes a batch as one record. ``append_records`` writes the records of another node,
    byte for byte.
@@ -26,7 +26,7 @@ The rest of the node uses the log through the interface :class:`nuntwist.interfa
 Read the modules in this order:
 
 - ``record``: the format of a record; ``torn_writes``: what a power cut can leave of one.
-- ``segment``: one file of the log.
+- ``segment``: one file of the log; ``flushed_index``: how far the log is known to be on disk.
 - ``contents``: reads the log; ``log``: opens it, appends to it, flushes it and truncates it.
 - ``inspect`` and ``repair``: implement ``nun-db oplog``; a node does not use them.
 """

@@ -19,10 +19,10 @@ Flushes run in a thread, one at a time. A write during a flush would block the n
 ``interval`` and ``disk`` batches wait in memory until the flush ends.
 
 At startup all checksums are verified. An incomplete or torn record at the very end is truncated and
-reported; any other damage or gap prevents the start. A segment is full at a tenth of the log's size
-limit. The next segment is created only after the full one was flushed, so a gap between segments is
-always corruption. The oldest segments are removed when snapshots cover them and the log exceeds its
-limit. At twice the limit, new writes are refused.
+reported, unless it is known to have been flushed; any other damage or gap prevents the start. A
+segment is full at a tenth of the log's size limit. The next segment is created only after the full
+one was flushed, so a gap between segments is always corruption. The oldest segments are removed
+when snapshots cover them and the log exceeds its limit. At twice the limit, new writes are refused.
 """
 
 from __future__ import annotations
@@ -48,6 +48,12 @@ from nuntwist.storage.data_directory import (
     write_durably,
 )
 from nuntwist.storage.oplog.contents import LogContents
+from nuntwist.storage.oplog.flushed_index import (
+    forget_flushed,
+    lost_entries,
+    read_flushed,
+    record_flushed,
+)
 from nuntwist.storage.oplog.record import check_consecutive, encode
 from nuntwist.storage.oplog.segment import (
     CLEANED,
@@ -86,6 +92,8 @@ class FileOplog(LogContents):
         process.
     :param accept_torn_write: is called with the last intact log index before a torn write is
         removed. It returns False if later entries are known to have been flushed.
+    :param accept_loss: is called if entries that this log has flushed are missing at its end. It
+        returns True if the node can get them from elsewhere.
     :ivar appended: bytes appended since ``open``.
     :ivar committed: the commit index in the last record that was found by ``open``.
     """
@@ -102,7 +110,9 @@ class FileOplog(LogContents):
         fatal: Callable[[str], object] = lambda reason: None,
         waiting_limit: int | None = None,
         accept_torn_write: Callable[[int], bool] = lambda last: True,
+        accept_loss: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._accept_loss = accept_loss
         self._accept_torn_write = accept_torn_write
         self._waiting_limit = waiting_limit or WAITING_LIMIT
         self._in_thread = in_thread
@@ -187,10 +197,7 @@ class FileOplog(LogContents):
                 self._add_epoch(base.epoch, base.index)
             elif segments and cleaned.index + 1 == segments[0].first:
                 self._add_epoch(cleaned.epoch, cleaned.index)
-            try:
-                self._scan(segments)
-            except TornWrite as torn_write:
-                self._set_aside(torn_write, segments[-1])
+            self._verify(segments)
             self._segments = segments or [Segment(self._files, 1)]
             active = self._segments[-1]
             torn = active.torn if active.size else 0
@@ -203,8 +210,9 @@ class FileOplog(LogContents):
             raise StartError(f"The log {name} cannot be opened: {error.strerror}.") from None
         if torn:
             self._logger.warn(
-                "cut {lost} bytes of an incomplete last record off {name}: the node stopped while"
-                " it wrote them, and no client was told that the write succeeded",
+                "cut {lost} bytes of an incomplete last record off {name}, after index {last}, as a"
+                " crash or a power cut leaves it. If neither has happened, check the disk",
+                last=active.last,
                 lost=torn,
                 name=name,
             )
@@ -212,10 +220,35 @@ class FileOplog(LogContents):
         self.base = base.index
         self.committed = max(segment.committed for segment in self._segments)
 
-    def _set_aside(self, torn: TornWrite, active: Segment) -> None:
+    def _verify(self, segments: list[Segment]) -> None:
+        """Scan the segments, and decide whether a crash or a power cut explains how they end."""
+        torn_write = None
+        try:
+            self._scan(segments)
+        except TornWrite as error:
+            torn_write = error
+        active = segments[-1] if segments else Segment(self._files, 1)
+        if torn_write is not None:
+            is_at_end = torn_write.path == active.name
+            if not (is_at_end and self._accept_torn_write(active.last)):
+                reason = "a part that had been flushed is zeros"
+                raise CorruptData(torn_write.path, torn_write.offset, reason)
+        flushed = read_flushed(self._files)
+        if active.last < flushed and not self._accept_loss():
+            raise lost_entries(active.name, active.size, active.last, flushed)
+        if torn_write is not None:
+            self._set_aside(active)
+        if active.last < flushed:
+            self._logger.error(
+                "the log of this node ends at {last}, but it had flushed all entries up to"
+                " {flushed}; it needs them from its replica set again. Check the disk",
+                last=active.last,
+                flushed=flushed,
+            )
+            forget_flushed(self._files)
+
+    def _set_aside(self, active: Segment) -> None:
         """Copy a torn write to another file, before the active segment is truncated."""
-        if torn.path != active.name or not self._accept_torn_write(active.last):
-            raise CorruptData(torn.path, torn.offset, "a part that had been flushed is zeros")
         saved_as = name_for_cut(self._files, active.name, active.size)
         write_durably(self._files, saved_as, pieces_of(self._files, active.name, active.size))
         self._logger.warn(
@@ -229,7 +262,8 @@ class FileOplog(LogContents):
     def _update_end(self) -> None:
         """Recompute the last log index and the size from the segments, which must all be
         flushed."""
-        self._last = self._written = self._flushed = self._segments[-1].last
+        self._last = self._written = self._segments[-1].last
+        self._set_flushed(self._last)
         self._flushing_up_to = min(self._flushing_up_to, self._last)
         del self._epochs[self._epochs_up_to(self._last) :]
         self._epoch = self._epochs[-1][0] if self._epochs else NO_EPOCH
@@ -255,6 +289,7 @@ class FileOplog(LogContents):
         """Replace all segments with an empty one that starts after ``position``. The old segments
         are removed first, because one of them may have the new segment's name, and because the disk
         may be full."""
+        forget_flushed(self._files)
         old = self._segments
         segment = Segment(self._files, position.index + 1)
         self._segments = [segment]
@@ -397,10 +432,10 @@ class FileOplog(LogContents):
             self.refusal = f"over {self._waiting_limit} bytes wait for the disk, which is too slow"
         elif self.size >= 2 * self._limit:
             self.refusal = (
-                f"the log has reached twice its limit of {self._limit} bytes (NUN_MAX_OP_LOG_SIZE),"
+                f"the log has reached twice its limit of {self._limit} bytes,"
                 " because snapshots do not cover it yet"
             )
-        elif self.size >= self._limit * 3 // 2 and not self._warned:
+        if self.size >= self._limit * 3 // 2 and not self._warned:
             self._warned = True
             self._logger.warn(
                 "the log has {size:,} bytes, over its limit of {limit:,}, because snapshots do not"
@@ -460,7 +495,8 @@ class FileOplog(LogContents):
         self._in_call = before
 
     def _flush_done(self, _: object, syncs: list[Deferred[None]]) -> None:
-        self._flushed = self._flushing_up_to
+        if not self._closed:
+            self._set_flushed(self._flushing_up_to)
         for segment in self._closing:
             segment.close()
         self._closing.clear()
@@ -488,6 +524,12 @@ class FileOplog(LogContents):
         if not self._in_call:
             self.progressed()
 
+    def _set_flushed(self, index: int) -> None:
+        self._flushed = index
+        # A log fails when its directory is deleted or replaced. Write nothing into the new one.
+        if index and self.failed is None:
+            record_flushed(self._files, index)
+
     def _flush_failed(self, reason: Failure) -> None:
         reason.trap(OSError)
         if not self._closed:
@@ -510,7 +552,7 @@ class FileOplog(LogContents):
             full.sync()
         except OSError as error:
             self._fail(error)
-        self._flushed = self._written
+        self._set_flushed(self._written)
         try:
             self._add_segment()
         except StorageUnavailable as error:
@@ -640,6 +682,7 @@ class FileOplog(LogContents):
         except OSError as error:
             raise StorageUnavailable(_reason(error)) from None
         try:
+            forget_flushed(self._files)
             # Remove the newest segment first, so that a crash here leaves no gap.
             while self._segments[-1].first > index + 1:
                 self._files.remove(self._segments[-1].name)
@@ -685,6 +728,7 @@ class FileOplog(LogContents):
         self._closed = True
         try:
             self._segments[-1].sync()
+            self._set_flushed(self._written)
         except OSError as error:
             self._logger.error("the log could not be flushed: {error}", error=error.strerror)
         self._close_segment(self._segments[-1])

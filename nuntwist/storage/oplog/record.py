@@ -123,8 +123,8 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
     """Yield the complete records of a file, from its current offset up to a torn tail.
 
     A *torn tail* is what a crash leaves at the end of a log: an incomplete record, or only zeros,
-    which some file systems leave after a power loss. Its writes were never acknowledged to a
-    client. Anything else that fails a check is corruption.
+    which some file systems leave after a power loss. Anything else that fails a check is
+    corruption.
 
     :param name: the name of the file, for errors.
     :param size: the size of the file, in bytes; what is appended later is ignored.

@@ -22,11 +22,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from nuntwist.base.log_entry import NO_EPOCH, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import Files, pieces_of, write_durably
+from nuntwist.storage.oplog.flushed_index import forget_flushed, read_flushed
 from nuntwist.storage.oplog.inspect import SegmentReport, damage_of_base, segment_reports
 from nuntwist.storage.oplog.segment import (
     BASE,
@@ -91,7 +92,7 @@ class RepairPlan:
     @property
     def is_empty(self) -> bool:
         """Whether there is nothing to repair."""
-        return not self.cuts and self.begin_after is None
+        return not self.cuts and self.begin_after is None and self.lost is None
 
 
 def plan(files: Files, held: Held = NOTHING) -> RepairPlan:
@@ -100,6 +101,13 @@ def plan(files: Files, held: Held = NOTHING) -> RepairPlan:
     :param held: the range of the log that the snapshots contain.
     :raise OSError: if a file cannot be read.
     """
+    todo = _plan_segments(files, held)
+    if todo.lost is None and todo.last < read_flushed(files):
+        return replace(todo, lost=(todo.last + 1, None))
+    return todo
+
+
+def _plan_segments(files: Files, held: Held) -> RepairPlan:
     reports = list(segment_reports(files))
     cuts = []
     wrong_base = damage_of_base(files)
@@ -179,6 +187,8 @@ def carry_out(files: Files, todo: RepairPlan, dry_run: bool = False) -> Iterator
             write_base(files, Position(NO_EPOCH, todo.begin_after))
             write_durably(files, segment_name(todo.first), [SEGMENT_HEAD])
         yield f"A new log begins after log index {todo.begin_after}."
+    if todo.lost is not None and not dry_run:
+        forget_flushed(files)
 
 
 def _move(files: Files, name: str, offset: int | None, retained: str) -> None:

@@ -19,6 +19,7 @@ from twisted.logger import Logger
 from nuntwist.base.log_entry import STAMP, START, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import Files, Handle, pieces_of, write_all, write_durably
+from nuntwist.storage.oplog.flushed_index import forget_flushed
 from nuntwist.storage.oplog.record import HEAD_SIZE, Record, decode, records
 from nuntwist.storage.oplog.torn_writes import TornWrite, only_zeros_follow
 
@@ -270,6 +271,7 @@ def remove_log(files: Files) -> None:
 
     :raise OSError: if it could not be removed; what remains is the beginning of the log.
     """
+    forget_flushed(files)
     for segment in reversed(segments_in(files)):
         files.remove(segment.name)
     for name in sorted({BASE, CLEANED, UNFLUSHED}.intersection(files.names())):

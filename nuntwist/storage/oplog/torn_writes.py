@@ -17,6 +17,9 @@ SECTOR: Final = 512
 MAX_SEARCHED: Final = 128 << 10
 """The largest record that is searched for a changed bit. The search is slow, and in a much larger
 record it would find a bit by chance."""
+_HEADER_TAIL_BYTES: Final = 16
+"""A record's header ends with two numbers whose high bytes are often zeros. A zeroed sector that
+begins there leaves the header intact, and shows only in the body."""
 _POLYNOMIAL: Final = 0xEDB88320
 
 
@@ -46,8 +49,10 @@ def is_torn(data: bytes, offset: int, checksum: int) -> bool:
 
 
 def _zeroed_sectors(data: bytes, offset: int) -> Iterator[range]:
-    for start in range(-offset % SECTOR, len(data), SECTOR):
-        if not any(data[start : start + SECTOR]):
+    into_sector = offset % SECTOR
+    first = -into_sector if into_sector <= _HEADER_TAIL_BYTES else SECTOR - into_sector
+    for start in range(first, len(data), SECTOR):
+        if not any(data[max(start, 0) : start + SECTOR]):
             yield range(start, start + SECTOR)
 
 

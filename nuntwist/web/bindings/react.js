@@ -290,6 +290,15 @@ export function useStatus(db) {
   );
 }
 
+/** @param {Database | null | undefined} db */
+export function useProblem(db) {
+  return useSyncExternalStore(
+    useSubscribe(db, "onproblem"),
+    () => db?.problem,
+    () => undefined,
+  );
+}
+
 /** @type {string[]} */
 const NO_ROLES = [];
 

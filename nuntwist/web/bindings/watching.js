@@ -1,7 +1,7 @@
 // What the bindings for React, TanStack DB and Yjs share: a watch that recovers from a refusal.
 
 /** @import { Database, NuntwistError, Tell } from "../types/nuntwist.js" */
-/** @typedef {"onstatus" | "onuser" | "onpending" | "onerror"} Callback */
+/** @typedef {"onstatus" | "onproblem" | "onuser" | "onpending" | "onerror"} Callback */
 
 /** Begins a watch, and returns a function that ends it.
  * @typedef {(db: Database, tell: Tell<any>,
@@ -13,6 +13,7 @@
  */
 const followers = {
   onstatus: new WeakMap(),
+  onproblem: new WeakMap(),
   onuser: new WeakMap(),
   onpending: new WeakMap(),
   onerror: new WeakMap(),

@@ -1,5 +1,5 @@
 import { NuntwistError } from "./errors.js";
-import type { Settings, Status } from "./nuntwist.js";
+import type { Problem, Settings, Status } from "./nuntwist.js";
 import type { Login, Users } from "./users.js";
 export type ConnectionEvents = {
     /**
@@ -52,9 +52,10 @@ export type ConnectionEvents = {
      */
     onEnd: (error: NuntwistError, isRefused: boolean) => void;
     /**
-     * The status has changed.
+     * Reports the status and its
+     * cause, which may both be unchanged.
      */
-    onStatus: (status: Status) => void;
+    onStatus: (status: Status, problem?: Problem) => void;
 };
 /** One session with a database, which continues across reconnects. */
 export declare class Connection {
@@ -118,8 +119,9 @@ export declare class Connection {
     } | void>;
     /** Drop the socket, and try the next URL after a back-off.
      * @param {number} [least] the minimum delay that the node has requested, in milliseconds
+     * @param {Problem} [problem] why the attempt has failed, if its socket has opened
      * @param {Status} [status] the status until then */
-    reconnect(least?: number, status?: Status): void;
+    reconnect(least?: number, problem?: Problem, status?: Status): void;
     /** End the connection for good.
      * @param {Status | undefined} status the final status; undefined if another session follows
      * @param {NuntwistError} error */

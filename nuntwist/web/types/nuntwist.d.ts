@@ -38,6 +38,7 @@ export type Write = {
     params: any;
 };
 export type Status = "connecting" | "online" | "offline" | "refused" | "closed";
+export type Problem = "unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused";
 export type ItemStorage = {
     getItem: (name: string) => string | null | undefined | Promise<string | null | undefined>;
     setItem: (name: string, text: string) => unknown;
@@ -120,6 +121,11 @@ export declare class Database {
     status: Status;
     /** Called with each new status. @type {(status: Status) => void} */
     onstatus: (status: Status) => void;
+    /** Why the last attempt to connect has failed. It is undefined while the client is online, and if
+     * the cause is unknown. @type {Problem | undefined} */
+    problem: Problem | undefined;
+    /** Called when `problem` has changed. @type {(problem: Problem | undefined) => void} */
+    onproblem: (problem: Problem | undefined) => void;
     /** The number of writes that the node has not acknowledged, including those that closed tabs left
      * in the browser's storage. */
     pending: number;

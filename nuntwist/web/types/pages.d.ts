@@ -8,19 +8,12 @@ export type LoadedPage = {
     rows: Map<string, any>;
     received: number;
     state: "queued" | "requested" | "subscribed" | "refused";
+    turn: number;
     stop?: () => void;
+    scanned?: number;
     fromCache?: boolean;
     error?: NuntwistError;
 };
-/** @import { NuntwistError } from "./errors.js" */
-/** @import { OnCallError, PagedList, PagingStatus } from "./nuntwist.js" */
-/** @import { Watches } from "./watches.js" */
-/** `until` is undefined before the first result, and empty at the end of the list. `rows` has the
- * items by id, and `received` numbers the results in their order of arrival. A page is `queued`
- * until its subscription is `requested`, and is then `subscribed` or `refused`.
- * @typedef {{size: number, after: string, until?: string, rows: Map<string, any>, received: number,
- *   state: "queued" | "requested" | "subscribed" | "refused", stop?: () => void,
- *   fromCache?: boolean, error?: NuntwistError}} LoadedPage */
 /** The pages of one call of `watchPages`. */
 export declare class Pages {
     #private;
@@ -37,6 +30,6 @@ export declare class Pages {
     stop(): void;
     /** Stop waiting for the rate. If the connection has ended, the queued pages then fail. */
     skipWait(): void;
-    /** Request the refused pages again. If there are none, load the next page. */
+    /** Request the refused pages again. If there are none, load `size` more items. */
     loadMore: () => void;
 }

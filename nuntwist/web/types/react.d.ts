@@ -1,7 +1,7 @@
 // This file is written by hand. `npm run types` does not cover the bindings.
 
 import type { Accounts, AccountState } from "./accounts.js";
-import type { Database, NuntwistError, Query, Status } from "./nuntwist.js";
+import type { Database, NuntwistError, Problem, Query, Status } from "./nuntwist.js";
 import type { PagedList, PagingOptions } from "./nuntwist.js";
 import type { PagedArguments, PagedItem, PagedName } from "./typed.js";
 import type { AnyDatabase, HasSchema, Known, StoredValue } from "./typed.js";
@@ -136,7 +136,7 @@ export function usePages<Item = any>(
   options?: PagingOptions,
 ): PagedList<Item>;
 /** Page through a query function, with the types of a schema. */
-export function usePages<Schema, Name extends PagedName<Schema>>(
+export function usePages<Schema, Name extends PagedName<Schema> & string>(
   db: HasSchema<Schema> | Nothing,
   name: Name | Nothing,
   args: PagedArguments<Schema, Name> | null,
@@ -156,6 +156,11 @@ export function useFileUrl(
  * Follow the status of a connection. It is `connecting` on a server and without a database.
  */
 export function useStatus(db: AnyDatabase | Nothing): Status;
+
+/**
+ * Follow why a connection is not online. It is undefined on a server and without a database.
+ */
+export function useProblem(db: AnyDatabase | Nothing): Problem | undefined;
 
 /**
  * Follow the user of a connection. `user` is undefined until the login, also on a server.

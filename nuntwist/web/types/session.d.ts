@@ -5,7 +5,7 @@ import { Presence } from "./presence.js";
 import { Requests } from "./requests.js";
 import { State } from "./state.js";
 import type { NuntwistError } from "./errors.js";
-import type { Settings, Status } from "./nuntwist.js";
+import type { Problem, Settings, Status } from "./nuntwist.js";
 import type { Call } from "./requests.js";
 import type { Login, Users } from "./users.js";
 import type { Watches } from "./watches.js";
@@ -34,7 +34,7 @@ export type SessionEvents = {
      */
     onTaken: () => void;
     onEnd: (error: NuntwistError, isRefused: boolean) => void;
-    onStatus: (status: Status) => void;
+    onStatus: (status: Status, problem?: Problem) => void;
     /**
      * A call is about to be queued.
      */

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 import subprocess
 import sys
 from contextlib import closing
@@ -161,6 +162,7 @@ def test_dev_and_the_node_of_a_test_look_for_the_plugins_in_env(
 
 def test_dev_prints_function_output_and_errors_and_survives_a_node_crash(folder: Path) -> None:
     with Dev(folder) as dev:
+        dev.child.send_signal(signal.SIGUSR1)
         (node,) = psutil.Process(dev.child.pid).children()
         node.kill()
         dev.wait_for("The node has exited")

@@ -6,6 +6,7 @@ import json
 import re
 import tarfile
 from ipaddress import ip_address
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -95,6 +96,13 @@ def test_the_template_with_accounts_runs_on_vite(browser: Any, tmp_path: Path) -
                 with ann.context.new_page() as offline:
                     expect_one_explanation(offline, vite, **response)
                     expect(offline.get_by_text("Signed in as ann@example.com.")).to_be_visible()
+                    expect(offline.get_by_role("status")).to_contain_text("sign-in service")
+            with ann.context.new_page() as limited:
+                limited.route("**/accounts/token", lambda route: route.fulfill(status=429))
+                limited.goto(vite)
+                expect(limited.get_by_role("status")).to_contain_text("Too many visitors")
+                limited.unroute("**/accounts/token")
+                expect(limited.get_by_role("status")).to_be_empty()
             assert "Refused" not in dev.printed()
             leave(ann, ben)
 
@@ -107,6 +115,13 @@ def test_a_phone_signs_in_but_gets_no_secret(browser: Any, tmp_path: Path) -> No
     assert nun_db("init", "--template=react", "--accounts", str(project)).returncode == 0
     link_packages(project)
     add_nuntwist(project)
+    (project / "backup").mkdir()
+    secrets = ["service-account.json", "backup/accounts.zip", "backup/index.html", "deploy.js"]
+    for name in secrets:
+        (project / name).write_text('"hush"')
+    (project / "imported.json").write_text('"from outside src"')
+    with (project / "src/main.tsx").open("a") as script:
+        script.write('import title from "../imported.json";\ndocument.title = title;\n')
     with Dev(project, options=["--lan"]) as dev:
         dev.wait_for(rf"Network.*{address}.*\n")
         uncolored = re.sub(r"\x1b\[\d+m", "", dev.printed())
@@ -116,8 +131,14 @@ def test_a_phone_signs_in_but_gets_no_secret(browser: Any, tmp_path: Path) -> No
             sign_in(phone, "ann@example.com", printed_codes(dev))
             submit(phone, "A new note", "milk")
             expect(phone.get_by_role("listitem")).to_have_text(["milk"])
-            for path in ("/.nuntwist/accounts/secret", "/functions.py"):
+            for path in ("/.nuntwist/accounts/secret", "/functions.py", "/__open-in-editor"):
                 assert phone.evaluate("async (path) => (await fetch(path)).status", path) == 403
+            expect(phone).to_have_title("from outside src")
+            for prefix, name, query in product(
+                ["", f"/@fs{project}", "/src/%2e%2e"], secrets, ["", "?import", "?import&raw"]
+            ):
+                url = f"{prefix}/{name}{query}"
+                assert "hush" not in phone.evaluate("async (url) => (await fetch(url)).text()", url)
         node = f"http://{address}:{dev.port}"
         (password,) = re.findall(r"user nun, password (\w+)", uncolored)
         assert Admin(node, "nun", password).functions("app")

@@ -6,6 +6,7 @@ import ctypes
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+import httpx
 import psutil
 import pytest
 
@@ -24,20 +26,13 @@ from tests.support.browsers.domain import Mail, served
 from tests.support.documents import ROOT
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.ports import free_ports
-from tests.support.processes.visitor import ORIGIN, Visitor
+from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
 from tests.support.servers.debian import debian_root, require_containers, wheelhouse
 
 NUN_DB = (sys.executable, "-m", "nuntwist.cli")
 SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "ACCOUNTS_ORIGIN": ORIGIN}
 CLONE_NEWNET = 0x40000000
 RULES = """
-[keys."photo"]
-read = "signed-in"
-write = "signed-in"
-rate = "30/minute"
-max_bytes = 500
-file = { max_bytes = "1MiB", types = ["text/plain"] }
-
 [keys.event]
 read = "signed-in"
 """
@@ -95,7 +90,7 @@ def append(file: Path, text: str) -> None:
 def folder(tmp_path: Path) -> Path:
     folder = tmp_path / "notes"
     run(*NUN_DB, "init", "--accounts", folder)
-    append(folder / "rules.toml", RULES)
+    append(folder / "rules.toml", PHOTO_RULE + RULES)
     append(folder / "functions.py", WEBHOOK)
     return folder
 
@@ -247,11 +242,31 @@ def test_serve_warns_of_unbuilt_pages_and_leaves_no_process_when_it_is_killed(fo
         try:
             wait_until(lambda: "is ready" in log.read_text(), "the node")
             children = server.children(recursive=True)
+            # A script for the rotation of logs may send this signal to every process.
+            for process in (server, *children):
+                process.send_signal(signal.SIGUSR1)
+            assert httpx.get(f"http://127.0.0.1:{port}/readyz", trust_env=False).is_success
+            assert not any(map(has_exited, (server, *children)))
         finally:
             server.kill()
     assert "run npm run build" in log.read_text()
     assert len(children) >= 3
     wait_until(lambda: all(map(has_exited, children)), "the end of all processes")
+
+
+def test_serve_names_the_setting_for_pages_in_dist(folder: Path) -> None:
+    (folder / "public").rename(folder / "dist")
+    (folder / "package.json").write_text("{}")
+    log = folder.with_name("log")
+    (port,) = free_ports(1)
+    variables = SETTINGS | {"PORT": str(port), "NUN_DBS_DIR": str(folder.with_name("data"))}
+    variables["ACCOUNTS_MAIL"] = "smtp://mail.test"
+    command = (*NUN_DB, "serve", "--bind=127.0.0.1", folder)
+    with serving(log, *command, **variables):
+        assert "set NUN_PUBLIC_DIR=dist" in log.read_text()
+    with serving(log, *command, **variables, NUN_PUBLIC_DIR="dist"):
+        page = httpx.get(f"http://127.0.0.1:{port}/", trust_env=False)
+        assert page.text == (folder / "dist/index.html").read_text()
 
 
 def has_exited(process: psutil.Process) -> bool:

@@ -31,12 +31,13 @@ def stored(node: Process, database: str, key: str) -> str:
 
 
 def test_the_overview_shows_the_load_and_the_members(console: Console, tmp_path: Path) -> None:
-    with Nodes(tmp_path / "set") as nodes:
+    with Nodes(tmp_path / "set", NUN_MAX_MEMORY="1MiB") as nodes:
         primary = nodes.form()
         console.node, other = nodes.processes[primary], (primary + 1) % 3
         console.node.create("d")
-        console.node.post("use-db d tok; set a 1")
+        console.node.post(f"use-db d tok; set a {'x' * 850_000}")
         page = console.open("node")
+        expect(page.get_by_text("% of its memory limit")).to_be_visible()
         rows = page.get_by_role("table", name="Members and readers").get_by_role("row")
         expect(rows.filter(has_text="This node")).to_contain_text("Primary")
         expect(rows.filter(has_text="Secondary").filter(has_text="In sync")).to_have_count(2)

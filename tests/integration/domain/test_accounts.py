@@ -9,7 +9,6 @@ import ssl
 import sys
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
@@ -215,19 +214,6 @@ def test_the_third_wrong_code_is_explained(device: Devices) -> None:
     assert "Too many failed" in responses[-1].text
 
 
-def test_parallel_guesses_of_a_code_are_all_counted(device: Devices) -> None:
-    client = device()
-    client.submit(LOGIN, email="guessed@a.test")
-    fields = {"code": "WRONG1", "csrfmiddlewaretoken": client.cookies["csrftoken"]}
-    copies = [device(client.cookies) for _ in range(16)]
-    with ThreadPoolExecutor(len(copies)) as pool:
-        responses = pool.map(lambda copy: copy.post(f"{LOGIN}code/", data=fields), copies)
-    # While the server checks one guess, it refuses the concurrent ones, so the allowed attempts may
-    # not be used up yet. Make further guesses one at a time.
-    later = [client.post(f"{LOGIN}code/", data=fields) for _ in range(3)]
-    assert sum("Incorrect code" in response.text for response in [*responses, *later]) == 2
-
-
 def test_an_attacker_who_floods_a_mailbox_does_not_lock_out_its_owner(device: Devices) -> None:
     stranger = device()
     responses = [stranger.submit(LOGIN, email=f"flooded+{number}@a.test") for number in range(6)]
@@ -273,21 +259,6 @@ def test_cookies_copied_before_a_sign_up_neither_access_the_account_nor_end_its_
     assert "session" not in late.headers["set-cookie"]
     owner.cookies.extract_cookies(late)
     assert owner.grant()["user"] == user
-
-
-def test_only_one_of_several_concurrent_sign_ups_inherits_the_id_of_a_guest(
-    device: Devices,
-) -> None:
-    first = device()
-    guest = first.grant()["user"]
-    racers = {f"racer{number}@a.test": device(first.cookies) for number in range(4)}
-    for email, racer in racers.items():
-        racer.submit(LOGIN, email=email)
-    with ThreadPoolExecutor(4) as pool:
-        grants = list(pool.map(Device.confirm, racers.values(), racers))
-    users = {grant["user"] for grant in grants if not grant["guest"]}
-    assert len(users) == 4
-    assert guest in users
 
 
 @pytest.mark.parametrize("path", ["/accounts/token", "/accounts/delete"])

@@ -12,6 +12,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import httpx
+import psutil
 
 from tests.support.processes.harness import wait_until
 
@@ -48,6 +49,7 @@ def test_the_server_prints_codes_logs_once_stops_cleanly_and_deletes_expired_ses
         httpx.Client(base_url=f"http://{address}/accounts/") as client,
     ):
         assert "Back to Notes" in client.get("login/").text
+        assert "arena_max=1" in psutil.Process(child.pid).environ()["GLIBC_TUNABLES"]
         fields = {"email": "ann@a.test", "csrfmiddlewaretoken": client.cookies["csrftoken"]}
         client.post("login/", data=fields)
         assert child.stdout.readline().startswith("The code for ann@a.test is ")

@@ -5,27 +5,31 @@ during a deployment, no request may fail, only idle HTTP connections may be clos
 have no warning.
 
 ``make campaign`` runs the full day. The short one has as many users, but faster lines, fewer
-photos and reloads, and no lesson after the deployment.
+photos and reloads, and no lesson after the deployment. Only the full day has the gallery, the hall,
+the wedding and the dashboard.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
+import ssl
 import sys
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 from tests.support.browsers import browser
 from tests.support.cases import CAMPAIGN, sample
 from tests.support.ordinary_day.network import BrowserHttp, SharedLine, slow_relay
-from tests.support.ordinary_day.site import PHOTO_BYTES, DaySite, running_site
+from tests.support.ordinary_day.site import IMAGE_BYTES, PHOTO_BYTES, DaySite, running_site
 from tests.support.ordinary_day.user import OrdinaryUser as User
 from tests.support.processes.platforms import need_files
 
@@ -46,19 +50,21 @@ DAY_SECONDS = 1500 if CAMPAIGN else 600
 """The time after which a day counts as stuck."""
 BUSY_MACHINE = re.compile("slow_steps|this node is overloaded")
 """The warnings that other tests cause by taking the CPU. The full day does not excuse them."""
+CUT_SHORT = 0
+"""The status of a download that has given way to another client."""
 Users = Sequence[User]
 
 
 @contextmanager
 def group(
-    site: DaySite, size: int, address: str, megabits: int, has_feed: bool = True
+    site: DaySite, size: int, address: str, megabits: int, has_feed: bool = True, uplink: int = 2
 ) -> Iterator[Users]:
-    """Yield users who share an address and a line for downloads. Each uploads at 2 Mbit/s."""
+    """Yield users who share an address and a line for downloads. Each has its own uplink."""
     down = SharedLine(megabits * SPEEDUP)
     users = []
     with ExitStack() as stack:
         for number in range(size):
-            http = BrowserHttp(site, address, down, up=SharedLine(2 * SPEEDUP))
+            http = BrowserHttp(site, address, down, up=SharedLine(uplink * SPEEDUP))
             users.append(User(f"user{number}", http, has_feed=has_feed))
             stack.callback(users[-1].leave)
         yield users
@@ -194,3 +200,94 @@ def test_a_class_meets_no_limit_on_256_mib(tmp_path: Path, front: str) -> None:
     with running_site(tmp_path, "256MiB", has_caddy=front == "caddy") as site:
         site.fill(album_size=0)
         live_through(day_of_class(site), site)
+
+
+async def view_gallery(site: DaySite, path: str, at_once: int) -> Counter[int]:
+    """Load 40 photos over one HTTP/2 connection, and count their statuses."""
+    visible = asyncio.Semaphore(at_once)
+
+    async def load() -> int:
+        async with visible:
+            try:
+                response = await client.get(site.origin + path)
+            except httpx.RemoteProtocolError:
+                return CUT_SHORT
+        assert response.http_version == "HTTP/2"
+        assert len(response.content) == IMAGE_BYTES or "retry-after" in response.headers, response
+        return response.status_code
+
+    trust = ssl.create_default_context(cadata=b"".join(site.trust.get_ca_certs(binary_form=True)))
+    async with httpx.AsyncClient(http2=True, verify=trust, timeout=None, trust_env=False) as client:
+        return Counter(await asyncio.gather(*(load() for _ in range(40))))
+
+
+async def gallery(site: DaySite, at_once: int) -> Counter[int]:
+    """Let 80 guests view photos, while one more reloads the page and another is at home."""
+    with (
+        slow_relay(site, SCHOOL, SharedLine(30)),
+        group(site, 81, SCHOOL, 30, has_feed=False) as (latecomer, *guests),
+        group(site, 1, HOME, 50) as (relative,),
+    ):
+        await each([*guests, relative], User.load_page)
+        paths = [await relative.file_url("media/images/0"), "/0.png"] * 40
+        viewing = asyncio.gather(*(view_gallery(site, path, at_once) for path in paths))
+        while not viewing.done():
+            await asyncio.gather(latecomer.load_page(), relative.view_images(), asyncio.sleep(8))
+            await each([*guests, relative], User.renew_token, at_once=4)
+        await each(guests, User.check_connection)
+        statuses = sum(await viewing, Counter())
+        print(f"photos by status: {statuses}")
+        return statuses
+
+
+async def lazy_gallery(site: DaySite) -> None:
+    assert await gallery(site, at_once=12) == {200: 3_200}
+
+
+async def hall(site: DaySite) -> None:
+    with group(site, 1_400, SCHOOL, 1000) as guests:
+        await each(guests, User.join_talk, at_once=20)
+        assert await guests[0].count_audience() == len(guests)
+
+
+async def hall_with_accounts(site: DaySite) -> None:
+    with group(site, 1_400, SCHOOL, 1000, has_feed=False) as guests:
+        await each(guests, User.load_page, at_once=20)
+        await each(guests, User.renew_token, at_once=20)
+        await each(guests, User.check_connection)
+
+
+async def wedding(site: DaySite) -> None:
+    with group(site, 80, SCHOOL, 100, has_feed=False, uplink=20) as guests:
+        await each(guests, User.load_page)
+        for _ in range(6):
+            await each(guests, partial(User.post_photo, size=PHOTO_BYTES), at_once=20)
+
+
+async def dashboard(site: DaySite) -> None:
+    with group(site, 30, OFFICE, 100) as colleagues:
+        await each(colleagues, User.open_dashboard)
+
+
+if CAMPAIGN:
+
+    @pytest.mark.parametrize("day", [lazy_gallery, hall, hall_with_accounts, wedding, dashboard])
+    def test_a_crowd_at_one_address_meets_no_limit(
+        tmp_path: Path, day: Callable[[DaySite], Awaitable[None]]
+    ) -> None:
+        need_files(12_000)
+        example = "qa" if day is hall else ""
+        with running_site(tmp_path, "512MiB", has_caddy=True, example=example) as site:
+            if not example:
+                site.fill(album_size=0)
+            live_through(day(site), site)
+
+    def test_a_gallery_beyond_the_allowance_loses_only_its_own_photos(tmp_path: Path) -> None:
+        need_files(12_000)
+        with running_site(tmp_path, "512MiB", has_caddy=True) as site:
+            site.fill(album_size=0)
+            statuses = asyncio.run(asyncio.wait_for(gallery(site, at_once=40), DAY_SECONDS))
+            assert set(statuses) - {CUT_SHORT} == {200, 429}
+            assert statuses[200] > 1_000
+            assert any('loading="lazy"' in line for line in site.warnings())
+            assert not any("127.0.0.1" in line for line in site.warnings())

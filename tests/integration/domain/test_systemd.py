@@ -223,8 +223,12 @@ def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machin
         sign_in_and_write(first)
         deploy_and_roll_back(first)
         refuse_bad_releases(first)
-        # Installing again, as an upgrade does, keeps the settings.
-        first.run("cp -r /etc/nuntwist .; /srv/app/v1/.domain/install; diff -r {/etc,.}/nuntwist")
+        # Installing again, as an upgrade does, keeps the settings and thus the limit for data.
+        settings = "/etc/nuntwist/nuntwist.env"
+        assert first.run(f"grep RESERVE {settings}") == "NUN_RESERVE_MEMORY_FOR=caddy,accounts"
+        first.run(f"sed -i /RESERVE/d {settings}; cp -r /etc/nuntwist .")
+        assert "Set NUN_RESERVE_MEMORY_FOR" in first.run("/srv/app/v1/.domain/install 2>&1")
+        first.run("diff -r {/etc,.}/nuntwist")
         stop_during_a_job(first)
         first.run("journalctl | grep exported-secret", status=1)
     with first:

@@ -29,7 +29,13 @@ async function open(t, token) {
   t.after(() => db.close());
   await until(() => db.status === "online");
   const sent = (name) => requests.filter(({ method }) => method === name).map(({ params }) => params);
-  return { db, sent, disconnect: () => sockets.at(-1).onclose() };
+  /** The number of query functions that the current socket watches. */
+  const subscriptions = () => {
+    const calls = requests.filter(({ params }, index) => params?.call && sockets[index] === sockets.at(-1));
+    const lastMethods = new Map(calls.map(({ method, params }) => [JSON.stringify(params.call), method]));
+    return [...lastMethods.values()].filter((method) => method === "watch").length;
+  };
+  return { db, sent, subscriptions, disconnect: () => sockets.at(-1).onclose() };
 }
 
 async function until(condition) {
@@ -210,11 +216,12 @@ for (const seed of [1, 2, 3]) {
     let state = seed;
     const random = (count) => (state = (state * 48271) % 2147483647) % count;
     const room = `random${seed}`;
-    const { db, put, lists, loadAll, disconnect } = await openHistory(t, room, 8);
+    const { db, put, lists, loadAll, subscriptions, disconnect } = await openHistory(t, room, 8);
     for (let step = 1; step <= 120; step++) {
       const choice = random(20);
-      if (choice < 12) await put(random(30), random(12), { text: `${step}`, hidden: !random(5) });
-      else if (choice < 15) await db.remove(`messages/${room}/${random(30)}`);
+      // Most writes move a row to the top, which leaves small pages behind.
+      if (choice < 12) await put(random(16), choice < 9 ? step : random(12), { text: `${step}`, hidden: !random(5) });
+      else if (choice < 15) await db.remove(`messages/${room}/${random(16)}`);
       else lists.at(-1)?.loadMore();
       if (step % 35 === 0) {
         disconnect();
@@ -231,6 +238,8 @@ for (const seed of [1, 2, 3]) {
       const { entries } = await db.query(`messages/${room}/*`, { order_by: "at", reverse: true });
       const expected = [...entries].filter(([, { hidden }]) => !hidden).map(([key, { text }]) => [key, text]);
       await until(() => `${lists.at(-1).items.map(({ key, text }) => [key, text])}` === `${expected}`);
+      // Any two neighbours have more than `size` rows together.
+      await until(() => subscriptions() <= 2 * Math.floor(entries.size / 3) + 1);
     }
     for (const { items } of lists) assert.equal(new Set(items.map(({ key }) => key)).size, items.length);
   });
@@ -244,6 +253,15 @@ test("a reconnect and a split wait for the rate, and keep the rows meanwhile", a
   await Promise.all([put(6, 6), put(7, 7), put(8, 8), put(0, 0, { text: "edited" })]);
   await shows("8 7 6 5 4 3 2 1 edited");
   assert.ok(lists.every(({ items, error }) => items.length >= 6 && !error));
+});
+
+test("a search goes on within the rate until it has a page of items", async (t) => {
+  const { db, put } = await openHistory(t, "search", 0);
+  await Promise.all(Array.from({ length: 40 }, (_, at) => put(at, at, { hidden: at > 1 })));
+  const lists = [];
+  t.after(db.watchPages("limited_history", { room: "search" }, { size: 2 }, (list) => lists.push(list)));
+  await until(() => lists.at(-1)?.items.length === 2);
+  assert.ok(lists.every(({ items, status, error }) => !error && (items.length || status === "loading")));
 });
 
 test("a page that fails leaves the others, and a refusal of access clears the list", async (t) => {

@@ -70,6 +70,32 @@ test("browsers other than Firefox send no probe", async (t) => {
   assert.deepEqual(page.probed, []);
 });
 
+test("the page learns each new problem once, and that it has ended", async (t) => {
+  const page = outage(t, blocked, { userAgent: "Chrome/140.0" });
+  const problems = [];
+  const statuses = [];
+  page.db.onproblem = (problem) => problems.push(problem);
+  page.db.onstatus = (status) => statuses.push(status);
+  t.mock.method(console, "error", () => {});
+  const refusal = (kind) => ({ error: { message: kind, data: { kind, retry_after_ms: 3.6e6 } } });
+  const success = { result: { user: null, time: 0 } };
+  for (const response of [null, refusal("rate_limited"), refusal("internal"), success]) {
+    globalThis.WebSocket = class {
+      constructor() {
+        // Firefox may report the close frame of a full node without an open event.
+        queueMicrotask(() => (response ? this.onopen() : this.onclose({ code: 4013 })));
+      }
+      send(text) {
+        this.onmessage({ data: JSON.stringify({ id: JSON.parse(text).id, ...response }) });
+      }
+      close() {}
+    };
+    await page.wait(30);
+  }
+  assert.deepEqual(problems, ["unreachable", "busy", "rate_limited", "login_refused", undefined]);
+  assert.deepEqual(statuses, ["offline", "online"]);
+});
+
 /** Begin an upload to the node `a`, which ignores chunks. If frozen, it ignores health checks too. */
 async function stalledUpload(t, isFrozen) {
   const page = outage(t, blocked, { userAgent: "Chrome/140.0", url: ["http://b", "http://a"] });

@@ -78,8 +78,9 @@ def test_each_javascript_test_script_passes_against_a_real_node(
         assert done.returncode == 0, done.stdout
 
 
-def test_the_javascript_tests_of_the_http_probe_pass() -> None:
-    command = [str(NODE), "--test", str(Path(__file__).with_name("probing.test.mjs"))]
+@pytest.mark.parametrize("name", ["probing.test.mjs", "paging.test.mjs"])
+def test_the_javascript_tests_without_a_node_pass(name: str) -> None:
+    command = [str(NODE), "--test", str(Path(__file__).with_name(name))]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stdout
 

@@ -54,8 +54,28 @@ def seats(context, room: Id, page: PageRequest) -> ResultPage[str]:
     return context.paginate(f"seats/{room}/*", page, lambda key, value: key)
 
 @app.query
+def scores(context, game: Id, page: PageRequest) -> ResultPage[int]:
+    return context.paginate(f"games/{game}/*", page, lambda key, value: value)
+
+@app.query
 def total(context) -> int:
     return 0
+
+@app.job
+def remind(db, room: Id) -> None:
+    pass
+
+@app.job
+def clean(db) -> None:
+    pass
+
+@app.route("/feed")
+def feed(db, request):
+    return {}
+
+@app.route("/hook", methods=["POST"])
+def hook(db, request):
+    return {}
 """
 
 RIGHT = """
@@ -100,6 +120,7 @@ db.call("leave");
 (await db.readCall("seated", { room: id }))[0].length;
 (await db.readCall("total")).toFixed();
 db.watchPages("seats", { room: id }, { size: 5 }, ({ items }) => items[0].length);
+db.watchPages("scores", { game: id }, {}, ({ items }) => items[0].toFixed());
 db.watchCall("seated", { room: id }, (users, { fromCache }) => fromCache && users?.[0].length);
 db.update("rooms/1", async (old) => old && { ...old, state: "open", tags: [id] });
 db.update("rooms/1", (old) => ({ name: id, tags: [...(old?.tags ?? []), id] }));
@@ -148,12 +169,15 @@ db.transaction([{ op: "increment", key: `games/${id}` }]);
 db.update("rooms/1", async (old) => old && { ...old, state: "shut" });
 db.call("sitt", { room: id });
 db.call("sit");
+db.call("remind", { room: id });
+db.readCall("feed");
 db.call("seated", { room: id });
 db.call("seated", id);
 db.readCall("sit", { room: id });
 db.readCall("seated");
 db.watchPages("seated", { room: id }, {}, () => {});
 db.watchPages("seats", {}, {}, () => {});
+db.watchPages("scores", { room: id }, {}, () => {});
 db.watchCall("leave", {}, () => {});
 db.watchCall("seated", { room: 1 }, () => {});
 db.watchCall("total", {}, (total) => total.toFixed());
@@ -177,6 +201,7 @@ useWatch(db, "rooms/*", { order_by: "at", keepPreviousData: true }).data?.get(id
 useWatch(db, "rooms/*", { count: true }).data?.toFixed();
 useCall(db, "seated", id ? { room: id } : null, { keepPreviousData: true }).data?.[0].length;
 usePages(db, "seats", id ? { room: id } : null).items[0].length;
+usePages(db, id ? "scores" : null, { game: id }).items[0].toFixed();
 useCall(db, id ? "total" : null).data?.toFixed();
 const rooms = createCollection(nuntwistCollectionOptions({ db, pattern: "rooms/*" }));
 rooms.insert({ id, name: "a" });
@@ -185,6 +210,7 @@ rooms.insert({ id, name: "a" });
 WRONG_IN_BINDINGS = """
 useWatch(db, `room/${id}`);
 usePages(db, "seats", { room: id }).items[0].toFixed();
+usePages(db, "scores", { room: id });
 useCall(db, "sit", { room: id });
 useCall(db, "seated");
 useCall(db, "seated", { room: 1 });

@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from nuntwist.client import Database, Internal, connect
+from nuntwist.client import Database, Internal, NuntwistError, connect
 from nuntwist.client.child_node import inherited_environment
 from tests.support.processes.command_line import url
 from tests.support.processes.harness import LIMIT, Process, wait_until
@@ -66,6 +66,12 @@ def in_the_node(context):
 def block(context, how: str) -> None:
     context.set("written", how)
     globals()[how](context)
+
+@app.query
+def endless(context, reads: bool):
+    while True:
+        if reads:
+            context.get("key")
 
 @app.transaction
 def nap(context, seconds: float) -> str:
@@ -144,6 +150,13 @@ def test_code_that_blocks_fails_with_its_line_and_changes_nothing(tmp_path: Path
         wait_until(lambda: place in node.log, "the interruption of the job")
         assert node.stop() == 0
         assert f'functions.py", line {line_of("loop")}, in loop' in node.log
+
+
+def test_the_limits_of_a_query_name_the_remedies(tmp_path: Path) -> None:
+    with running(tmp_path, "2") as (_, db):
+        for reads in (False, True):
+            with pytest.raises(NuntwistError, match=r"read fewer keys.*context\.paginate"):
+                db.read_call("endless", {"reads": reads})
 
 
 def test_threads_delay_neither_name_resolution_nor_the_exit(tmp_path: Path) -> None:

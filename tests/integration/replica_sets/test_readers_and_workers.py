@@ -138,8 +138,10 @@ def nodes(kind: dict[str, str], start: Start, tmp_path: Path) -> Iterator[Nodes]
 def test_clients_of_a_reader_and_of_its_worker_can_do_everything(nodes: Nodes) -> None:
     direct, of_reader, of_worker = nodes.client(nodes.first), nodes.of_reader(), nodes.of_worker()
     for sender, receiver in permutations((direct, of_reader, of_worker), 2):
-        with receiver.listen("news") as news:
-            sender.publish("news", "hello")
+        # Each pair has its own topic, because an earlier message may still be on its way.
+        topic = f"news/{sender.id}/{receiver.id}"
+        with receiver.listen(topic) as news:
+            sender.publish(topic, "hello")
             assert news.next(LIMIT).sender == sender.id
 
     of_worker.set("brief", 1, ttl_ms=100)
@@ -175,6 +177,8 @@ def test_watches_and_ephemeral_keys_survive_a_failover_and_a_killed_worker(nodes
     direct, of_reader, of_worker = nodes.client(nodes.second), nodes.of_reader(), nodes.of_worker()
     of_reader.set("online/reader", 1, ephemeral=True)
     of_worker.set("online/worker", 1, ephemeral=True)
+    # The second node may learn of a commit later than the worker that has acknowledged it.
+    wait_until(lambda: direct.get("online/worker") is not None, "the keys on the second node")
     versions = [direct.get_versioned(f"online/{name}") for name in ("reader", "worker")]
     assert nodes.first.admin("set-secoundary") == "valid auth\n;empty"
     # Use an expiring key to wait 3.5 s. A new primary that wrongly removed the ephemeral keys would

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -20,13 +20,13 @@ from tests.support.inputs.attacks import HONEST, HOSTILE, Caller, HonestReader
 from tests.support.inputs.board import BOARD_RULES
 from tests.support.processes.harness import PASSWORD, USER, Process, no_trace_of_trouble, wait_until
 from tests.support.processes.replica_set import Nodes
-from tests.support.processes.workers import UNBALANCED, paused, worker_of
+from tests.support.processes.workers import paused, worker_of
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs all of 127.0.0.0/8")
 
-SETTINGS = {"NUN_MAX_CONNECTIONS": "2000", "NUN_MAX_MEMORY": "0"}
-WATCH_MEMORY = 64 << 20
-"""The bytes that all watches may take with these settings, which lend nothing to clients."""
+PROCESS_MIB = 256
+WATCH_MEMORY = 28 << 20
+"""The bytes that all watches may take in such a process, with what it lends to clients."""
 CARDS = 49
 TOKEN = "board-token"
 LOG_LINES = 30
@@ -65,14 +65,14 @@ def servers(
 ) -> Iterator[Servers]:
     where = tmp_path_factory.mktemp(request.param)
     if request.param == "secondary":
-        with Nodes(where, 3, **SETTINGS) as nodes:
+        with Nodes(where, 3, NUN_TOTAL_MEMORY=f"{PROCESS_MIB}MiB") as nodes:
             nodes.form()
             yield Servers(nodes.processes, nodes)
         return
     has_worker = request.param == "worker"
-    options = ("--workers", "2") if has_worker else ()
-    setup = UNBALANCED if has_worker else ""
-    with Process(where, *options, variables=SETTINGS, setup=setup) as node:
+    processes = 2 if has_worker else 1
+    settings = {"NUN_TOTAL_MEMORY": f"{processes * PROCESS_MIB}MiB"}
+    with Process(where, "--workers", str(processes), variables=settings) as node:
         if has_worker:
             worker_of(node)
         yield Servers([node], has_worker=has_worker)
@@ -107,8 +107,14 @@ class Board:
 
     def open(self, source: str) -> Caller:
         """Connect to the node or the worker that is under attack, without logging in."""
-        with paused(self._entry.pid) if self._servers.has_worker else nullcontext():
-            return self._stack.enter_context(Caller(self._entry.address("HTTP"), None, source))
+        address = self._entry.address("HTTP")
+        if not self._servers.has_worker:
+            return self._stack.enter_context(Caller(address, None, source))
+        # The worker accepts at once only while the main process has about as many connections.
+        with paused(worker_of(self._entry)):
+            self._stack.enter_context(Caller(address, None, HONEST))
+        with paused(self._entry.pid):
+            return self._stack.enter_context(Caller(address, None, source))
 
     def connect(self, source: str, **login: str) -> Caller:
         caller = self.open(source)
@@ -184,10 +190,13 @@ def test_a_recursive_schema_is_refused_and_so_are_its_trees(board: Board) -> Non
         assert attacks.write_tree(board.connect(HOSTILE), 25) == {"forbidden": 1}
 
 
-def test_others_can_watch_after_visitors_have_filled_the_memory(board: Board) -> None:
+def test_others_can_watch_after_visitors_have_filled_the_memory(
+    board: Board, servers: Servers
+) -> None:
     with board.unharmed():
         callers, outcomes = attacks.fill_memory(board.connect, WATCH_MEMORY)
         assert outcomes["ok"]
+        wait_until(partial(servers.has_logged, "all together may take"), "a full pool")
         assert set(outcomes) <= {"ok", "invalid", "too_large", "closed"}
         with attacks.reading(callers):
             assert attacks.can_watch(board.admin)

@@ -33,6 +33,7 @@ def test_a_node_with_full_memory_refuses_writes_but_can_snapshot_and_restart(
         assert node.stop() == 0
         assert "MemoryError" not in node.log
         node.start()
+        wait_until(lambda: "% of its memory limit" in node.log, "the warning")
         with node.select("app") as client:
             assert value.encode() in client.ask(f"get k{stored - 1}")[0]
             assert b"the memory of the node is full" in client.ask(f"set more {value}")[0]

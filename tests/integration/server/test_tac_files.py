@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import runpy
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,6 +13,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from nuntwist.errors import ConfigError
 from tests.support.processes.harness import LIMIT, ROOT, TWISTD, post, wait_until
 from tests.support.processes.launcher import Launcher, clean_environment
 from tests.support.processes.ports import free_ports
@@ -79,3 +81,10 @@ def test_the_replica_set_example_replicates_a_write_to_three_nodes(tmp_path: Pat
         has(3023, "create-db d t;use-db d t;set k 1;get k", "value 1")
         for port in (3013, 3033):
             has(port, "use-db d t;get k", "value 1")
+
+
+@pytest.mark.parametrize("name", ["validator.tac", "web.tac", "replica_set.tac"])
+def test_a_tac_file_reads_the_environment(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("NUN_DURABILITY", "stone")
+    with pytest.raises(ConfigError, match="NUN_DURABILITY"):
+        runpy.run_path(str(ROOT / "tac" / name))

@@ -69,6 +69,8 @@ def stopped_once_ready(
         for line in process.stderr:
             lines.append(line)
             if ready in line:
+                # This signal must not end a node, also one without a log file.
+                process.send_signal(signal.SIGUSR1)
                 process.send_signal(signal.SIGTERM)
                 break
         output, rest = process.communicate(timeout=60)

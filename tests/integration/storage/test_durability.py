@@ -274,8 +274,8 @@ def test_the_check_of_a_writer_detects_a_lost_write() -> None:
 
 
 def _filled(start: Start) -> tuple[Process, Path]:
-    """Make five writes and kill the node. Return the node and the path of its log segment."""
-    node = start()
+    """Make five writes, and kill the node before a flush. Return it and its log segment."""
+    node = start(variables={"NUN_DURABILITY": "os"})
     node.create("d")
     with node.select("d") as client:
         for number in range(5):
@@ -303,6 +303,21 @@ def test_zeroed_sectors_are_set_aside_unless_they_had_been_flushed(start: Start)
     with node.select("d") as client:
         assert client.ask("get k4") == [b"value value-4\n", OK]
     write_and_zero(node.stop)
+    status, _, errors = run_to_end(cwd=node.directory, **node.variables)
+    assert status == 1
+    assert "a part that had been flushed is zeros" in errors
+
+
+def test_a_killed_node_does_not_start_without_its_flushed_writes(start: Start) -> None:
+    node = start(variables={"NUN_DURABILITY": "disk"})
+    node.create("d")
+    with node.select("d") as client:
+        for number in range(300):
+            assert client.ask(f"set k{number} value") == [OK]
+    node.kill()
+    (log,) = node.data.glob("*.seg")
+    content = log.read_bytes()
+    log.write_bytes(content[:8192].ljust(len(content), b"\0"))
     status, _, errors = run_to_end(cwd=node.directory, **node.variables)
     assert status == 1
     assert "a part that had been flushed is zeros" in errors

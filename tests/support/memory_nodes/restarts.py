@@ -13,6 +13,7 @@ from nuntwist.base.log_entry import VALUE, VERSION
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import MemoryFiles
+from nuntwist.storage.oplog.flushed_index import forget_flushed
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import segment_name
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -29,11 +30,15 @@ def start(files: MemoryFiles, log_limit: int = 1 << 30, limits: Limits | None = 
 
 
 def killed(files: MemoryFiles, log_bytes: int | None = None) -> MemoryFiles:
-    """Copy the files as a killed process leaves them, truncating the log to ``log_bytes``."""
+    """Copy the files as a killed process leaves them, truncating the log to ``log_bytes``.
+
+    A truncated log has no record of its flushed index, as if its end had never been flushed.
+    """
     left = MemoryFiles()
     left.contents = {name: bytearray(data) for name, data in files.contents.items()}
     if log_bytes is not None:
         del left.contents[LOG][log_bytes:]
+        forget_flushed(left)
     return left
 
 

@@ -87,6 +87,7 @@ def slow_relay(site: DaySite, address: str, line: SharedLine) -> Iterator[None]:
     class RelayServer(ThreadingTCPServer):
         allow_reuse_address = True
         daemon_threads = True
+        request_queue_size = 128
 
     with RelayServer(("127.0.0.1", site.public_port), Relay) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()

@@ -6,6 +6,7 @@ import asyncio
 import io
 import os
 import re
+import shutil
 import ssl
 import subprocess
 import sys
@@ -22,6 +23,7 @@ from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.ports import free_ports
 
 NUN_DB = (sys.executable, "-m", "nuntwist.cli")
+EXAMPLES = Path(__file__).parents[3] / "examples"
 PASSWORD = "a-long-password"
 IMAGES = 6
 IMAGE_BYTES = 400_000
@@ -53,6 +55,8 @@ call = "anyone"
 call = "anyone"
 """
 FUNCTIONS = f"""
+import time
+
 from nuntwist.app import Response
 
 @app.query
@@ -80,6 +84,11 @@ def post(context, text: str) -> str:
 @app.route("/api/name")
 def name(db, request):
     return Response(json=db.get("names/" + request.user))
+
+@app.route("/api/report")
+def report(db, request):
+    time.sleep(1)
+    return Response(json="done")
 
 @app.route("/api/homework", methods=["POST"], max_bytes=4 << 20)
 def homework(db, request):
@@ -157,6 +166,12 @@ class DaySite:
         for number in range(IMAGES):
             (self._folder / f"public/{number}.png").write_bytes(picture(IMAGE_BYTES))
 
+    def write_example(self, name: str) -> None:
+        """Serve the rules of an example in place of the application."""
+        (self._folder / "public").mkdir(parents=True)
+        (self._folder / "public/index.html").write_text(name)
+        shutil.copy(EXAMPLES / name / "rules.toml", self._folder)
+
     def _append(self, name: str, text: str) -> None:
         with (self._folder / name).open("a") as file:
             file.write(text)
@@ -187,8 +202,9 @@ class DaySite:
             assert server.poll() is None, "the server has ended"
             return text.encode() in self.log.read_bytes()[offset:]
 
-        for step in ("listening for HTTP", "accounts server listens", "is ready"):
-            wait_until(lambda step=step: has_logged(step), step)
+        wait_until(lambda: has_logged("is ready"), "the node")
+        if "auth.accounts" in (self._folder / "rules.toml").read_text():
+            wait_until(lambda: has_logged("accounts server listens"), "the accounts server")
 
     def stop(self) -> None:
         if self._server is not None:
@@ -208,7 +224,9 @@ class DaySite:
 
 
 @contextmanager
-def running_site(place: Path, memory: str, *, has_caddy: bool) -> Iterator[DaySite]:
+def running_site(
+    place: Path, memory: str, *, has_caddy: bool, example: str = ""
+) -> Iterator[DaySite]:
     """Serve the application with the default settings for a machine with this much memory."""
     with served(SlowMail) as mail, ExitStack() as stack:
         site = DaySite(place, memory, mail, has_caddy)
@@ -216,7 +234,10 @@ def running_site(place: Path, memory: str, *, has_caddy: bool) -> Iterator[DaySi
             node = f"127.0.0.1:{site.node_port}"
             proxy = caddy(place, site.port, NODE_ADDRESS=node, ACCOUNTS_ADDRESS=node)
             site.trust = stack.enter_context(proxy)
-        site.write_application()
+        if example:
+            site.write_example(example)
+        else:
+            site.write_application()
         stack.callback(lambda: print(site.log.read_text()))
         stack.callback(site.stop)
         site.start()

@@ -114,8 +114,11 @@ class OrdinaryUser:
         self._token = grant["token"]
         self._id = grant["user"]
 
-    async def connect(self) -> None:
-        """Log in, and watch the feed and all that the page of the template watches."""
+    async def renew_token(self) -> None:
+        await self.get_token()
+        await self._socket.call("login", database="app", token=self._token, session=self._session)
+
+    async def _open_socket(self) -> None:
         site = self._http.site
         websocket = await connect(
             site.origin.replace("http", "ws", 1) + "/v1/ws",
@@ -126,6 +129,27 @@ class OrdinaryUser:
             ping_interval=None,
         )
         self._sockets.append(PageSocket(websocket))
+
+    async def join_talk(self) -> None:
+        """Do what the page of the example qa does."""
+        await self._http.fetch("GET", "/")
+        await self._open_socket()
+        call = self._socket.call
+        login = await call("login", database="app", session=secrets.token_hex(16))
+        await self._write("set", key=f"online/{login['user']}", value=self._name, ephemeral=True)
+        for pattern in ("questions/*", "online/*"):
+            await call("watch", query={"pattern": pattern, "count": True})
+            await call("watch", query={"pattern": pattern, "limit": 30})
+
+    async def count_audience(self) -> int:
+        return int((await self._socket.call("get", pattern="online/*", count=True))["count"])
+
+    async def open_dashboard(self) -> None:
+        await asyncio.gather(*(self._http.fetch("GET", "/api/report") for _ in range(6)))
+
+    async def connect(self) -> None:
+        """Log in, and watch the feed and all that the page of the template watches."""
+        await self._open_socket()
         call = self._socket.call
         await call("login", database="app", token=self._token, session=self._session)
         await call("watch", query={"pattern": f"notes/{self._id}/*", "reverse": True, "limit": 20})
@@ -158,19 +182,19 @@ class OrdinaryUser:
         fields["csrfmiddlewaretoken"] = self._http.cookies["csrftoken"]
         await self._http.fetch("POST", path, urlencode(fields).encode())
 
-    async def _file_url(self, key: str) -> str:
+    async def file_url(self, key: str) -> str:
         return str((await self._socket.call("file_url", key=key))["url"])
 
     async def view_images(self) -> None:
         """Load a page of public images, and then one of uploaded images."""
         public = [f"/{number}.png" for number in range(IMAGES)]
-        uploaded = [await self._file_url(f"media/images/{number}") for number in range(IMAGES)]
+        uploaded = [await self.file_url(f"media/images/{number}") for number in range(IMAGES)]
         for paths in (public, uploaded):
             images = await asyncio.gather(*(self._http.fetch("GET", path) for path in paths))
             assert [len(image) for image in images] == [IMAGE_BYTES] * IMAGES
 
     async def pause_video(self) -> None:
-        url = await self._file_url("media/videos/0")
+        url = await self.file_url("media/videos/0")
         self._videos.append(await self._http.begin("GET", url, range="bytes=0-"))
 
     async def finish_video(self) -> None:

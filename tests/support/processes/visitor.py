@@ -12,6 +12,14 @@ from tests.support.browsers.domain import Mail
 from tests.support.processes.harness import LIMIT
 
 ORIGIN = "https://app.test"
+PHOTO_RULE = """
+[keys."photo"]
+read = "signed-in"
+write = "signed-in"
+rate = "30/minute"
+max_bytes = 500
+file = { max_bytes = "1MiB", types = ["text/plain"] }
+"""
 FILE_CLIENT = """
 import sys
 from nuntwist.client import connect

@@ -12,10 +12,6 @@ import psutil
 
 from tests.support.processes.harness import Frames, Process, wait_until
 
-UNBALANCED = "import nuntwist.server.workers.balancing as b; b.EXPIRY_SECONDS = 0.0"
-"""A ``setup`` with which workers never wait for the main process, for tests that direct many
-connections to a worker."""
-
 
 def worker_of(node: Process, start: int = 1) -> int:
     """Wait until a worker has become ready for the ``start``-th time, and return its process id."""

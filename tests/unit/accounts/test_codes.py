@@ -99,9 +99,9 @@ def test_one_client_cannot_lock_a_person_out(server: Server) -> None:
     spellings = ["ann@gmail.com", "A.nn@gmail.com", "ann+1@gmail.com", "an.n+x@googlemail.com"]
     counts = []
     for _ in range(4):
-        addresses = [f"2001:db8::{number}" for number in (1, 2)]
+        addresses = [f"2001:db8:0:{number}000::1" for number in (1, 2)]
         counts.append(sum(sent(address, spellings) for address in addresses))
-        assert not Browser("2001:db8:0:1::1").sign_in("ann@gmail.com")["guest"]
+        assert not Browser("2001:db8:1::1").sign_in("ann@gmail.com")["guest"]
         server.advance(hours=1)
     assert counts == [5, 5, 0, 0]
 

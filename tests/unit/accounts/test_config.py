@@ -25,6 +25,8 @@ VALID = {"ACCOUNTS_ORIGIN": "https://a.test/", "ACCOUNTS_DATA": "data", "ACCOUNT
         ("ACCOUNTS_ORIGIN", "https://["),
         ("ACCOUNTS_MAIL", "smtp://user:hidden@host:port"),
         ("ACCOUNTS_NODE", "node:3013"),
+        ("ACCOUNTS_POSTGRES_URL", "mysql://user:hidden@host"),
+        ("ACCOUNTS_POSTGRES_URL", "postgresql://user:hidden@host/beside-a-directory"),
         ("ACCOUNTS_GUESTS_AN_HOUR", "many"),
         ("ACCOUNTS_MAILS_A_DAY", "19"),
     ],
@@ -39,6 +41,21 @@ def test_the_database_is_that_of_the_application_by_default() -> None:
     assert config.read(VALID).database == "app"
     assert config.read(VALID | {"NUN_APP_DB": "a"}).database == "a"
     assert config.read(VALID | {"NUN_APP_DB": "a", "ACCOUNTS_DATABASE": "b"}).database == "b"
+
+
+def test_the_engine_keeps_the_accounts_unless_a_directory_is_asked_for(tmp_path: Path) -> None:
+    engine = VALID | {"NUN_OPLOG": "postgres://engine", "NUN_DBS_DIR": str(tmp_path)}
+    assert config.read(engine).store == Path("data")
+    of_image = engine | {"ACCOUNTS_DATA": str(tmp_path / "accounts"), "NUN_SET_NAME": "shop"}
+    expected = config.PostgresLocation("postgres://engine", "nuntwist_accounts_shop", "NUN_OPLOG")
+    assert config.read(of_image).store == expected
+    assert config.read(of_image | {"ACCOUNTS_POSTGRES_URL": "postgres://b"}).store.url[-1] == "b"
+    assert config.read(of_image | {"NUN_OPLOG": "nats://engine"}).store == tmp_path / "accounts"
+    with pytest.raises(config.AccountsStartError, match="NUN_SET_NAME"):
+        config.read(of_image | {"NUN_SET_NAME": "a; DROP SCHEMA b"})
+    (tmp_path / "accounts").mkdir()
+    (tmp_path / "accounts/accounts.sqlite3").touch()
+    assert config.read(of_image).store == tmp_path / "accounts"
 
 
 def test_only_loopback_without_tls_is_development() -> None:

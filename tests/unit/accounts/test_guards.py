@@ -26,12 +26,15 @@ GITHUB = "/accounts/github/login/"
 
 @pytest.mark.parametrize("provider", ["github", "google"])
 @pytest.mark.parametrize("name", ["process", "scope", "auth_params", "action", "next"])
-def test_an_unused_or_long_parameter_is_refused(server: Server, provider: str, name: str) -> None:
+def test_an_unused_or_long_parameter_is_refused(
+    server: Server, provider: str, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
     path = f"/accounts/{provider}/login/"
     parameters = {name: "/" + "é" * 1000 if name == "next" else "x"}
     stranger = Browser("10.6.6.6")
     assert stranger.post(path, parameters).status_code == 400
     assert stranger.post(path, query_params=parameters).status_code == 400
+    assert ("This limit is fixed" in caplog.text) == (name == "next")
     assert not server.rows("sessions.Session")
 
 
@@ -123,7 +126,7 @@ def test_the_oldest_session_of_an_account_ends_at_the_session_limit(server: Serv
     ],
 )
 def test_a_slow_service_occupies_a_limited_number_of_threads(
-    server: Server, service: str, path: str
+    server: Server, service: str, path: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     def is_refused(ip_address: str) -> bool:
         return bool(Browser(ip_address).post(path).status_code == 503)
@@ -141,9 +144,10 @@ def test_a_slow_service_occupies_a_limited_number_of_threads(
         assert Browser("10.6.6.6").grant()["guest"]
         assert Browser("10.6.6.6").get(LOGIN).status_code == 200
     assert not is_refused("10.6.6.6")
+    assert f"{service}. This limit is fixed" in caplog.text
 
 
-def test_a_class_queues_in_order_and_a_flood_is_refused(server: Server) -> None:
+def test_a_class_queues_in_order_and_a_newcomer_replaces_its_last_request(server: Server) -> None:
     slots = server.module("guards").WAITING["the mail server"]
     has_arrived = threading.Semaphore(0)
     outcomes = []
@@ -154,31 +158,31 @@ def test_a_class_queues_in_order_and_a_flood_is_refused(server: Server) -> None:
             return super().wait()
 
     def send(number: int) -> None:
-        with slots.hold("10.0.0.1") as has_slot:
+        with slots.hold("newcomer" if number == 41 else "class") as has_slot:
             outcomes.append((number, has_slot))
-        has_arrived.release()
 
     server.monkeypatch.setattr(limits, "threading", mock.Mock(Event=Turn))
-    threads = [threading.Thread(target=send, args=[number]) for number in range(33)]
+    threads = [threading.Thread(target=send, args=[number], daemon=True) for number in range(42)]
     with ExitStack() as sending:
-        for _ in range(3):
-            sending.enter_context(slots.hold("10.0.0.1"))
-        with slots.hold("10.0.0.1"):
+        for number in range(7):
+            sending.enter_context(slots.hold(f"other {number}"))
+        with slots.hold("class"):
             for thread in threads:
                 thread.start()
                 has_arrived.acquire()
-            assert outcomes == [(32, False)]
-            assert not Browser("10.0.0.2").sign_in("ann@a.test")["guest"]
         for thread in threads:
             thread.join()
-    assert outcomes[1:] == [(number, True) for number in range(32)]
+    assert {number for number, has_slot in outcomes if not has_slot} == {39, 40}
+    assert [number for number, has_slot in outcomes if has_slot] == [*range(39), 41]
 
 
 def test_queued_requests_leave_connections_of_the_node_for_tokens() -> None:
     assert accounts_proxy.MAX_CONNECTIONS >= config.THREADS
 
 
-def test_a_guess_blocks_only_its_own_session(server: Server) -> None:
+def test_a_guess_blocks_only_its_own_session(
+    server: Server, caplog: pytest.LogCaptureFixture
+) -> None:
     ann = Browser("10.0.0.1")
     ann.ask("ann@a.test")
     code = last_code()
@@ -196,6 +200,7 @@ def test_a_guess_blocks_only_its_own_session(server: Server) -> None:
     patch.start()
     assert "Incorrect code" in stranger.enter("WRONG").text
     assert statuses == [429, 429, 302]
+    assert "one form at a time. This limit is fixed" in caplog.text
 
 
 def test_user_deletions_are_rate_limited_per_client() -> None:
@@ -215,6 +220,36 @@ def test_a_rate_limit_remembers_a_bounded_number_of_keys(server: Server) -> None
     assert [limits.take({limit: key}) for key in "abbca"] == [None, None, (limit, 60), None, None]
     closed = limits.RateLimit({60: 0}, refusal="", advice="")
     assert limits.take({closed: "a"}) == (closed, 60)
+
+
+def test_a_rate_limit_forgets_what_has_expired() -> None:
+    limit = limits.RateLimit({10: 5, 60: 5}, refusal="", advice="")
+    limit.add("refunded", 0)
+    limit.remove_last("refunded")
+    for key, now in (("left", 0), ("busy", 0), ("recent", 1), ("busy", 1), ("busy", 60)):
+        limit.add(key, now)
+    remembered = {key: list(events) for key, events in limit._events.items()}
+    assert remembered == {"recent": [1], "busy": [1, 60]}
+
+
+def test_one_address_gets_2000_guests_who_can_then_renew_their_tokens(
+    server: Server, caplog: pytest.LogCaptureFixture
+) -> None:
+    for _ in range(1999):
+        server.module("guards").GUESTS.add("10.0.0.1", server.now)
+    last = Browser("10.0.0.1")
+    user = last.grant()["user"]
+    assert "Too many guests" in Browser("10.0.0.1").grant()["error"]
+    assert "raise ACCOUNTS_GUESTS_AN_HOUR. The refused client is 10.0.0.1" in caplog.text
+    assert last.grant()["user"] == user
+
+
+def test_each_rate_limit_names_its_setting_and_none_advises_blocking(server: Server) -> None:
+    for limit in vars(server.module("guards")).values():
+        if isinstance(limit, limits.RateLimit):
+            has_setting = any(name in limit.advice for name in config.VARIABLES)
+            assert has_setting != ("This limit is fixed." in limit.advice)
+            assert "block" not in limit.advice
 
 
 def test_each_kind_of_problem_is_logged_once_a_minute(server: Server) -> None:
@@ -248,8 +283,8 @@ def test_a_flood_of_one_client_does_not_reach_django(server: Server) -> None:
     assert ("Retry-After", "20") in headers
     assert body("10.0.0.1", LOGIN) == b"served"
 
-    tokens = [body("2001:db8::1", "/accounts/token") for _ in range(601)]
-    assert tokens.count(b"served") == 600
+    tokens = [body("2001:db8::1", "/accounts/token") for _ in range(3001)]
+    assert tokens.count(b"served") == 3000
     assert "Too many requests" in json.loads(tokens[-1])["error"]
     server.advance(minutes=1)
     assert body("2001:db8::1", "/accounts/token") == b"served"

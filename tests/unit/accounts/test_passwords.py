@@ -103,6 +103,47 @@ def test_the_owner_signs_in_by_code_when_many_clients_have_guessed() -> None:
     assert Browser("10.0.0.2").sign_in(ANN)["email"] == ANN
 
 
+@pytest.mark.parametrize("by_operator", [False, True])
+def test_a_new_password_is_not_blocked_by_guesses_at_the_old_one(
+    server: Server, ann: Browser, by_operator: bool
+) -> None:
+    for client in [2, 3, 4, 5] * 10:
+        attempt("wrong", client=client)
+    assert attempt(RIGHT).status_code == 429
+    if by_operator:
+        server.module("passwords").set_as_operator(ANN, lambda: OTHER, create=False)
+    else:
+        choose(ann, OTHER)
+    assert attempt(OTHER).status_code == 302
+
+
+@pytest.mark.parametrize("name", ["ann", "nobody"])
+def test_a_stranger_can_neither_reset_nor_compare_the_counts_of_guesses(name: str) -> None:
+    for _ in range(10):
+        attempt(OTHER, f"{name}@a.test")
+    Browser("10.0.0.2").ask(f"{name}@a.test")
+    assert attempt(OTHER, f"{name.upper()}@a.test").status_code == 429
+    assert attempt(OTHER, f"{name}+tag@a.test").status_code == 200
+
+
+def test_one_ipv6_customer_blocks_neither_a_password_nor_its_neighbours() -> None:
+    def guess(network: int, email: str) -> Any:
+        browser = Browser(f"2001:db8:0:{network:x}00::1")
+        return browser.post(SIGN_IN, {"login": email, "password": OTHER}).status_code
+
+    assert [guess(network, ANN) for network in range(40)] == [200] * 10 + [429] * 30
+    assert attempt(RIGHT).status_code == 302
+    assert {guess(network, f"{network}@a.test") for network in range(120)} == {200}
+
+
+def test_one_ipv6_household_cannot_use_up_the_codes_of_the_site() -> None:
+    def ask(network: int) -> Any:
+        return Browser(f"2001:db8:0:{network:x}::1").post(LOGIN, {"email": f"{network}@a.test"})
+
+    assert [ask(network).status_code for network in range(101)] == [302] * 100 + [429]
+    assert ask(0x100).status_code == 302
+
+
 def test_one_client_cannot_try_a_password_on_many_addresses() -> None:
     statuses = [attempt(OTHER, f"{number}@a.test").status_code for number in range(101)]
     assert statuses == [200] * 100 + [429]

@@ -14,6 +14,7 @@ from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import SERVER_PREFIXES, SHARDS
 from nuntwist.server.memory_budget import memory_budget
+from nuntwist.server.memory_warning import CHECK_SECONDS, MemoryWarning
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -90,20 +91,24 @@ def test_visitors_cannot_use_the_last_tenth_but_can_log_in_and_remove() -> None:
     fill(site.node, room=LIMIT // 10 + KEY_MEMORY + 4)
     visitor = site.visitor("ana")
     assert "version" in visitor.call("set", key="k/1", value=1)
-    assert kind(visitor.call("set", key="k/1", value=11)) == "too_large"
+    refusal = visitor.call("set", key="k/1", value=11)
+    assert kind(refusal) == "too_large"
+    assert "NUN_" not in refusal["message"]
     site.set({"k/2": "x" * 4500})
     assert site.visitor("bo", session="s").call("remove", key="k/1", once=1)["version"]
     assert estimate(site.node) > LIMIT
 
 
-def test_a_node_warns_at_its_start_if_visitors_cannot_add_data() -> None:
-    disk = MemoryFiles()
-    before = MemoryNode(FileOplog(disk, 1, execute), DiskStorage(disk, execute))
-    before.admin("create-db d t", "use-db d t", "set a 123")
-    limits = Limits(memory=estimate(before) + 1)
+def test_the_log_warns_once_until_the_data_has_shrunk() -> None:
+    node = node_with(room=LIMIT // 5)
     with capturedLogs() as events:
-        MemoryNode(FileOplog(disk, 1, execute), DiskStorage(disk, execute), limits)
-    assert any("visitors cannot add data" in formatEvent(event) for event in events)
+        MemoryWarning(node.clock, node.node.catalogue).startService()
+        for percent in (85, 79, 81, 74, 79, 82, 83):
+            node.admin("use-db d t", "remove big")
+            fill(node, room=LIMIT * (100 - percent) // 100)
+            node.clock.advance(CHECK_SECONDS)
+    warnings = [text for text in map(formatEvent, events) if "NUN_MAX_MEMORY" in text]
+    assert [text[:19] for text in warnings] == ["the data is at 80 %", "the data is at 82 %"]
 
 
 def test_a_node_starts_above_its_limit_and_can_be_managed() -> None:

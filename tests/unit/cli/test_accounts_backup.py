@@ -106,3 +106,12 @@ def test_a_damaged_backup_is_refused_unless_its_data_is_intact(run: Run) -> None
         else:
             is_refused(outcome, "is damaged")
         assert os.listdir(COPY) == []
+
+
+@pytest.mark.usefixtures("server")
+def test_the_data_directory_of_a_node_is_used_only_if_it_has_accounts(run: Run) -> None:
+    variables = {"ACCOUNTS_DATA": "", "NUN_DBS_DIR": "."}
+    is_refused(run("accounts", "restore", str(BACKUP), **variables), "Set ACCOUNTS_DATA")
+    Path("accounts").mkdir()
+    assert run("accounts", "restore", str(BACKUP), **variables).status == 0
+    assert Path("accounts/secret").read_text() == "s3cret"

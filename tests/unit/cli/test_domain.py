@@ -57,6 +57,8 @@ def test_only_accounts_get_a_route_and_units(run: Run, rules: str, has_accounts:
     assert "\nlocalhost:8443 {\n\ttls internal\n" in files["Caddyfile"]
     assert files["Caddyfile"].count("{$NODE_ADDRESS:") == 1
     assert ("accounts" in files["Caddyfile"]) == has_accounts
+    programs = "caddy,accounts" if has_accounts else "caddy"
+    assert f"\nNUN_RESERVE_MEMORY_FOR={programs}\n" in files["node.env"]
     assert any("accounts" in name for name in files) == has_accounts
 
 
@@ -66,7 +68,7 @@ def test_a_file_that_differs_is_replaced_only_by_force(run: Run) -> None:
     assert run("domain", "a.example").status == 0
     before = files_of(OUTPUT)
     Path("rules.toml").write_text(ACCOUNTS)
-    is_refused(run("domain", "a.example"), "has another Caddyfile; --force")
+    is_refused(run("domain", "a.example"), "has another Caddyfile, node.env; --force")
     assert files_of(OUTPUT) == before
     assert run("domain", "a.example", "--force").status == 0
     assert "/accounts/*" in files_of(OUTPUT)["Caddyfile"]

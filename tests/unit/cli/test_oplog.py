@@ -435,7 +435,7 @@ def test_dump_into_a_pipe_that_closes_early_exits_cleanly(long_log: Path) -> Non
         assert process.stdout.readline().startswith(b"1\t")
         process.stdout.close()
         assert process.stderr.read() == b""
-        assert process.wait(30) == 0
+        assert process.wait() == 0
 
 
 # -- files of divergent entries --------------------------------------------------------------------

@@ -16,6 +16,7 @@ from nuntwist.cli import main
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.errors import StartError
 from nuntwist.storage.data_directory import MemoryFiles, Stopped
+from nuntwist.storage.oplog.flushed_index import forget_flushed
 from nuntwist.storage.oplog.repair import Held, carry_out, plan
 from nuntwist.storage.oplog.segment import BASE, segment_name
 from tests.support.memory_nodes.restarts import LOG, killed, recover, snapshot, start, state, using
@@ -42,7 +43,10 @@ def repair(directory: Path, *words: str) -> int:
 
 def refused(files: MemoryFiles) -> str:
     """Return the error with which a node refuses to start from these files."""
-    (outcome,) = recover(killed(files))
+    left = killed(files)
+    # Without this record, as in release 2.1.0, only the snapshots show that the log is too short.
+    forget_flushed(left)
+    (outcome,) = recover(left)
     assert isinstance(getattr(outcome, "value", None), StartError)
     return str(outcome.value)  # type: ignore[union-attr]  # checked just now
 
@@ -337,3 +341,30 @@ def test_a_dropped_database_needs_no_snapshot(trimmed: MemoryFiles, tmp_path: Pa
     assert "database-1.manifest" not in trimmed.names()
     written(tmp_path, trimmed)
     assert verify(tmp_path) == 0
+
+
+def test_verify_and_repair_report_flushed_entries_that_are_missing(
+    files: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    node = start(files)
+    size = node.oplog.size
+    using(node).ask("set late 3")
+    node.oplog.sync()
+    left = killed(files)
+    del left.contents[LOG][size:]
+    written(tmp_path, left)
+    verify = ("oplog", "--dbs-dir", str(tmp_path), "verify")
+    assert main(verify) == repair(tmp_path) == 1
+    assert "on are lost" in capfd.readouterr().out
+    assert repair(tmp_path, "--yes") == main(verify) == 0
+
+
+def test_a_repair_accepts_the_loss_of_a_whole_log_without_snapshots(tmp_path: Path) -> None:
+    files = MemoryFiles()
+    node = start(files)
+    node.admin("create-db d t")
+    node.oplog.sync()
+    files.remove(LOG)
+    written(tmp_path, files)
+    assert repair(tmp_path, "--yes") == 0
+    assert b"d" not in state(start(read(tmp_path)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from unittest.mock import Mock
@@ -13,8 +13,23 @@ import pytest
 
 from nuntwist.accounts.config import PENDING
 from nuntwist.cli.app import backup
+from nuntwist.cli.output import CliError
 from nuntwist.cli.serve import restore
 from nuntwist.cli.serve.restore_request import RestoreRequest
+
+
+def script_attempts(monkeypatch: pytest.MonkeyPatch, *outcomes: str) -> None:
+    """Decide for each transfer of the keys whether it is refused, is unknown, or succeeds."""
+    remaining = iter(outcomes)
+
+    def send(*_: object, files: object, before_commit: Callable[[], None]) -> None:
+        outcome = next(remaining)
+        if outcome != "refused":
+            before_commit()
+        if outcome != "succeeds":
+            raise CliError(outcome)
+
+    monkeypatch.setattr(backup, "send", send)
 
 
 @pytest.fixture
@@ -23,9 +38,10 @@ def requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RestoreRequest
     monkeypatch.setenv("NUN_DBS_DIR", str(tmp_path))
     monkeypatch.delenv("ACCOUNTS_DATA", raising=False)
     monkeypatch.setattr(restore, "signal", Mock())
-    monkeypatch.setattr(restore, "accounts", Mock())
-    for name in ("verify", "send", "_link_files"):
+    monkeypatch.setattr("nuntwist.cli.accounts.backup.unpack", Mock())
+    for name in ("verify", "_link_files"):
         monkeypatch.setattr(backup, name, Mock())
+    script_attempts(monkeypatch, "succeeds")
     monkeypatch.setattr(backup, "private_node", nullcontext)
     request = RestoreRequest(tmp_path)
     request.pending.mkdir(parents=True)
@@ -60,3 +76,29 @@ def test_a_server_that_starts_during_a_restore_waits_and_does_not_repeat_it(
     restore.main(["node"])
     assert not (tmp_path / "accounts").exists()
     execute.assert_called_once_with("node", ["node"])
+
+
+def test_an_unknown_outcome_keeps_the_node_from_starting_until_a_restore_succeeds(
+    requested: RestoreRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    execute = Mock()
+    monkeypatch.setattr(os, "execv", execute)
+    for outcomes in (("unknown", "refused"), ("refused", "refused")):
+        script_attempts(monkeypatch, *outcomes)
+        with pytest.raises(SystemExit):
+            restore.main(["node"])
+        assert requested.pending.exists()
+    execute.assert_not_called()
+    script_attempts(monkeypatch, "unknown", "succeeds")
+    restore.main(["node"])
+    assert (tmp_path / "accounts" / PENDING).is_dir()
+    execute.assert_called_once()
+
+
+def test_a_refusal_before_the_commit_ends_the_request(
+    requested: RestoreRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script_attempts(monkeypatch, "refused")
+    restore.main([])
+    assert requested.finished.exists()
+    assert not (tmp_path / "accounts" / PENDING).exists()

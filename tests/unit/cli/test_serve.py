@@ -32,6 +32,8 @@ SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "NUN_DBS_DIR": "/
         "NUN_DBS_DIR=",
         "NUN_REPLICATE_ADDR=one:3014",
         "NUN_TYPO=1",
+        "NUN_OPLOG=nats://engine",
+        "ACCOUNTS_POSTGRES_URL=postgresql://accounts",
         "ACCOUNTS_MAIL=print",
         "ACCOUNTS_ORIGIN=",
     ],
@@ -44,6 +46,7 @@ def test_an_unfit_setting_is_named(setting: str) -> None:
 
 def test_the_accounts_server_inherits_no_secrets() -> None:
     environment = accounts.accounts_environment(SETTINGS | {"STRIPE_KEY": "secret", "TZ": "UTC"})
+    assert "arena_max=1" in environment.pop("GLIBC_TUNABLES")
     assert environment == ACCOUNTS | {"TZ": "UTC", "ACCOUNTS_DATA": "/data/accounts"}
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from nuntwist.base.limits import Limits
 from nuntwist.cli.admin import members, without_writes
 from nuntwist.protocol.calls.results import WorkerView
 from tests.support.memory_sets.memory_set import MemorySet
@@ -64,3 +65,21 @@ def test_members_that_are_down_and_a_missing_primary_are_problems(three: MemoryS
     three.run(3.0)
     problems = column(rows(three, 2), "problem")
     assert problems == ["not connected", "no primary is known", "not connected"]
+
+
+@pytest.mark.parametrize(
+    ("size", "effect"),
+    [(800_000, "may fill only 90 %"), (895_000, "visitors cannot"), (995_000, "nobody can")],
+)
+def test_data_near_the_memory_limit_is_a_problem_but_no_failure(size: int, effect: str) -> None:
+    nodes = MemorySet(limits=Limits(memory=1_000_000))
+    nodes.run(3.0)
+    assert not any(column(rows(nodes, 1, 2), "problem"))
+    nodes.nodes[1].admin().ask(f"create-db d t\nuse-db d t\nset a {'x' * size}")
+    nodes.run(1.0)
+    reports = states(nodes, 1, 2, 3)
+    del reports[2]["memory_warning"]
+    primary, secondary, older_release = column(members(reports), "problem")
+    assert effect in primary
+    assert (secondary, older_release) == (primary, None)
+    assert not without_writes(reports)

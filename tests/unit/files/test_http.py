@@ -12,11 +12,12 @@ from typing import Any, NamedTuple
 import pytest
 from twisted.internet.defer import Deferred
 
+from nuntwist.base.fair_limiter import FairLimiter
 from nuntwist.base.limits import Limits
 from nuntwist.database.file_records import FileRecord, record_key
 from nuntwist.files.signing import url_signature
 from nuntwist.files.stores import FolderStore
-from nuntwist.files.threads import THREADS_PER_ADDRESS, FairThreads
+from nuntwist.files.transfers import FILE_THREADS
 from nuntwist.files.upload_limits import CHUNK_BYTES
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.http.uploads import CATCH_UP_SECONDS
@@ -84,7 +85,7 @@ def hold_threads(site: Site) -> list[Deferred[Any]]:
         calls.append(Deferred().addCallback(lambda _: function()))
         return calls[-1]
 
-    site.node.node.files.threads = FairThreads(in_thread)
+    site.node.node.files._in_thread = in_thread
     return calls
 
 
@@ -288,30 +289,34 @@ def test_paused_downloads_give_up_their_chunks_and_read_them_again(site: Site) -
     assert 20 < site.node.node.counters.file_bytes_sent / CHUNK_BYTES < 60
 
 
-def test_a_class_may_request_an_album_at_once_and_another_address_does_not_wait(site: Site) -> None:
+def test_a_full_queue_refuses_new_transfers_and_no_chunk_of_admitted_ones(site: Site) -> None:
+    url = upload(site, LARGE)
+    begun = ticket(site, 2)
+    put(site, begun, 0, b"a")
     calls = hold_threads(site)
-    threads = site.node.node.files.threads
-    for _ in range(30 * 60):
-        assert threads.has_room("school")
-        threads.run("school", bytes).addErrback(lambda _: None)
-    threads.run("other", bytes)
-    assert len(calls) == THREADS_PER_ADDRESS + 1
+    site.node.node.files.store.read_bytes = len(LARGE) // 4
+    site.node.node.files._limiter = FairLimiter(FILE_THREADS, max_waiting=2)
+    downloads = [begin_get(site.node, url) for _ in range(FILE_THREADS // 2 + 2)]
+    assert send(site, url).headers["retry-after"] == "1"
+    assert put(site, ticket(site, 1), 0, b"a")["status"] == 429
+    assert site.node.node.counters.transfers_refused == 2
+    uploader = Connection(site.node, site.node.site)
+    uploader.deliver(f"PUT {begun}&offset=1 HTTP/1.1\r\nContent-Length: 1\r\n\r\nb".encode())
+    site.node.node.files._limiter._max_waiting = 1
+    while calls:
+        calls.pop(0).callback(None)
+    assert b"receipt" in uploader.taken()
+    assert all(client.taken().endswith(LARGE) for client in downloads)
 
 
-def test_waiting_requests_are_limited_and_leave_with_their_client(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("nuntwist.files.threads.MAX_WAITING_PER_ADDRESS", 2)
+def test_waiting_requests_leave_with_their_client(site: Site) -> None:
     url = upload(site)
     calls = hold_threads(site)
-    clients = [begin_get(site.node, url) for _ in range(THREADS_PER_ADDRESS + 2)]
-    assert send(site, url).status == 429
-    assert site.node.node.counters.transfers_refused == 1
-    for client in clients:
+    for client in [begin_get(site.node, url) for _ in range(FILE_THREADS)]:
         client.close()
     for call in calls:
         call.callback(None)
-    assert len(calls) == THREADS_PER_ADDRESS
+    assert len(calls) == FILE_THREADS // 2
 
 
 def test_a_secondary_that_lags_waits_briefly() -> None:

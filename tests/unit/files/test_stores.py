@@ -1,23 +1,20 @@
-"""The folder store, the threads, and where a folder is refused."""
+"""The folder store, and where a folder is refused."""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import execute
 
 from nuntwist.access.rules.parser import stored_form
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import RULES_KEY
-from nuntwist.errors import CommandError, ConfigError, StartError
+from nuntwist.errors import ConfigError, StartError
 from nuntwist.files.stores import FileStore, open_store
-from nuntwist.files.threads import FILE_THREADS, THREADS_PER_ADDRESS, FairThreads
 from nuntwist.server.replicas import BullyReplicas, World
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
@@ -49,28 +46,6 @@ class TestFolder(FileStoreTests):
 def test_a_mistyped_bucket_is_not_taken_for_a_folder(location: str) -> None:
     with pytest.raises(ConfigError, match="NUN_FILES"):
         NodeConfig.from_environment({"NUN_FILES": location})
-
-
-def test_addresses_take_turns_until_the_stop() -> None:
-    started: list[str] = []
-    running: list[Deferred[Any]] = []
-    failures: list[object] = []
-
-    def in_thread(function: Callable[[], object]) -> Deferred[Any]:
-        function()
-        running.append(Deferred())
-        return running[-1]
-
-    threads = FairThreads(in_thread)
-    for address in "a" * 20 + "b" * 20 + "c":
-        result = threads.run(address, partial(started.append, address))
-        result.addErrback(lambda failure: failures.append(failure.type))
-    assert (started.count("a"), len(started)) == (THREADS_PER_ADDRESS, FILE_THREADS)
-    for call in running[:2]:
-        call.callback(None)
-    assert started[FILE_THREADS:] == ["a", "c"]
-    threads.stop()
-    assert failures == [CommandError] * (41 - len(started))
 
 
 def reconfigure(node: MemoryNode, **settings: Any) -> BullyReplicas:

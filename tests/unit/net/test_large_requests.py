@@ -8,9 +8,9 @@ import pytest
 from twisted.internet.address import IPv4Address
 
 from nuntwist.net import large_requests
-from nuntwist.net.buffer_memory import STALL_SECONDS
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.large_requests import FAIR_SHARE_SECONDS, NO_ROOM
+from nuntwist.sessions.eviction import STALL_SECONDS
 from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport, client_frame
 
 LIMIT = 4 << 20

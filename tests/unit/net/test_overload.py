@@ -69,6 +69,17 @@ def test_the_excess_is_turned_away_without_a_handshake(port: str) -> None:
 
 
 @PORTS
+def test_a_page_is_turned_away_with_a_close_code(port: str) -> None:
+    rush = Rush()
+    rush.queue(460, 75.0)
+    request = REQUEST.replace(b"Host:", b"Origin: http://test\r\nHost:")
+    _, last = rush.connect("10.0.0.2", port, request)
+    rush.clock.advance(76.0)
+    assert last.value().startswith(ACCEPTED)
+    assert last.value().endswith(b"Accept: ICX+Yqv66kxgM0FcWaLWlFLwTAI=\r\n\r\n\x88\x02\x0f\xad")
+
+
+@PORTS
 def test_clients_that_have_left_take_no_turns(port: str) -> None:
     rush = Rush()
     for _ in range(200):

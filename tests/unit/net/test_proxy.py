@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.config import make_config
 from nuntwist.errors import ConfigError
+from nuntwist.net.busy_response import TRY_AGAIN_LATER
 from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.connection_slots import ConnectionLimit
 from nuntwist.net.http.router import HttpResource
@@ -444,6 +445,19 @@ def test_websockets_of_one_address_behind_a_proxy_are_counted() -> None:
     assert place.addresses() == {}
 
 
+def test_a_page_over_the_limit_gets_a_close_code_and_no_session() -> None:
+    place = Place(most_of_one=1)
+    request = UPGRADE % (FORWARDED + b"Origin: http://test\r\n")
+    for is_refused in (False, True):
+        connected = place.connect("ws")
+        assert connected is not None
+        protocol, transport = connected
+        protocol.dataReceived(request.replace(b"GET /", b"GET /v1/ws"))
+        assert transport.value().startswith(b"HTTP/1.1 101 ")
+        assert transport.value().endswith(TRY_AGAIN_LATER) == is_refused
+    assert len(place.peers()) == 1
+
+
 def post(body: bytes, head: bytes) -> bytes:
     return b"POST / HTTP/1.1\r\nHost: x\r\n%bContent-Length: %d\r\n\r\n%b" % (head, len(body), body)
 
@@ -463,6 +477,7 @@ def test_proxied_http_requests_count_for_their_address_while_they_run() -> None:
     assert place.addresses() == {"203.0.113.9": 1, "1.1.1.1": 1}
     for one in ones:
         assert one is not None
+        place.gate.remove(one[1].slot)
         one[0].connectionLost(Failure(ConnectionDone()))
     assert place.addresses() == {}
     assert place.node.node.counters.connections == 0

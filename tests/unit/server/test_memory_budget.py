@@ -33,6 +33,11 @@ def of_serve(mebibytes: int, **settings: int) -> MemoryBudget:
     return memory_budget(config, has_app_process=True)
 
 
+def of_domain(mebibytes: int, programs: str = "caddy,accounts", **settings: int) -> MemoryBudget:
+    config = NodeConfig(total_memory=mebibytes * MIB, reserve_memory_for=programs, **settings)
+    return memory_budget(config, has_app_process=True)
+
+
 def test_the_pools_fit_every_machine_and_hold_the_largest_request() -> None:
     for mebibytes in range(256, 10_000, 16):
         budget = of_serve(mebibytes)
@@ -69,6 +74,40 @@ def test_the_manual_has_the_limits_of_the_code() -> None:
     with capturedLogs() as events:
         of_serve(512).log()
     assert formatEvent(events[0]) in manual
+
+
+def test_an_upgrade_lowers_no_limit_for_data() -> None:
+    """The numbers are the limits of 2.1.0, in bytes."""
+    assert of_serve(256).data >= 23_674_880
+    assert of_serve(512).data >= 101_662_720
+    assert of_domain(512, NodeConfig().reserve_memory_for).data >= 121_159_680
+
+
+def test_explicit_limits_must_leave_room_for_a_burst_of_sign_ins() -> None:
+    assert of_serve(512, max_memory=140 * MIB).excess == 0
+    assert of_serve(512, max_memory=150 * MIB).excess > 0
+
+
+def test_caddy_has_room_for_every_connection() -> None:
+    for mebibytes in range(400, 12_000, 50):
+        budget = of_domain(mebibytes)
+        assert budget.excess == 0
+        assert of_serve(mebibytes).free - budget.free > budget.connections * MIB // 4
+    assert of_domain(64 << 10).free > 58 * GIB
+
+
+def test_explicit_connections_count_with_their_memory_in_caddy() -> None:
+    assert of_domain(470, max_connections=800).excess > 0
+    assert of_domain(470, max_connections=800).data == of_domain(470).data
+    assert of_domain(470, max_connections=250, max_memory=100 * MIB).excess == 0
+
+
+def test_the_guide_to_a_domain_has_the_limits_of_the_code() -> None:
+    guide = (ROOT / "docs/operations/domain.md").read_text()
+    for programs in ("caddy", "caddy,accounts"):
+        budgets = [of_domain(mebibytes, programs) for mebibytes in (470, 960, 1960, 3900)]
+        assert " | ".join(f"{budget.connections:,}" for budget in budgets) in guide
+        assert " | ".join(f"{budget.data // MIB} MiB" for budget in budgets) in guide
 
 
 def test_token_buckets_are_dropped_only_when_they_are_full() -> None:

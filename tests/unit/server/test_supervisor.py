@@ -39,6 +39,7 @@ class Child(StringTransport):
             lambda: self.workers.metrics(),
             str,
             list,
+            lambda: None,
             self,
             self.clock,
         )
@@ -53,7 +54,7 @@ class Child(StringTransport):
 
     def adoptStreamConnection(self, file: int, family: int, factory: Any) -> None:
         assert family == socket.AF_UNIX
-        self.channel = Channel({"check": lambda: self.obstacle, "metrics": list})
+        self.channel = Channel({"check": lambda _: self.obstacle, "metrics": list})
         self.ends: list[Any] = [factory.buildProtocol(None), self.channel]
         for end in self.ends:
             end.makeConnection(StringTransport())

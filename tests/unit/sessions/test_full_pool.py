@@ -125,3 +125,18 @@ def test_a_stalled_reader_is_closed_before_a_slow_one_with_more_output() -> None
     slow.protocol.pauseProducing()
     writer.ask("set b " + "x" * 40_000)
     assert (stalled.transport.aborted, slow.transport.aborted) == (True, False)
+
+
+def test_a_client_that_reads_a_large_buffer_slowly_is_not_stalled() -> None:
+    node = MemoryNode(limits=Limits(output_total=100_000))
+    writer = node.admin("create-db d t", "use-db d t")
+    stalled = node.admin("use-db d t", "watch a")
+    slow = node.admin("use-db d t", "watch b")
+    for client in (stalled, slow):
+        client.transport.dataBuffer = bytes(100_000)
+        client.protocol.pauseProducing()
+    writer.ask("set a " + "x" * 20_000)
+    node.clock.advance(31)
+    slow.transport.offset = 50_000
+    writer.ask("set b " + "x" * 40_000)
+    assert (stalled.transport.aborted, slow.transport.aborted) == (True, False)

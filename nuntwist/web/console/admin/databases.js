@@ -23,7 +23,7 @@ import {
 const STARTER_RULES = `# Visitors of your pages need no token. They may do only what these rules allow.
 
 [auth]
-anonymous = "60/hour"  # So many new visitors may come from one address.
+anonymous = "2000/hour"  # So many new visitors may come from one address.
 
 # Everybody reads the notes and adds some. Only its author changes or removes a note.
 [keys."notes/{id}"]

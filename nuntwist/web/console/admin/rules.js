@@ -20,7 +20,7 @@ import {
 const EXAMPLE = `# For example:
 
 [auth]
-anonymous = "60/hour"
+anonymous = "2000/hour"
 
 [keys."notes/{id}"]
 list = "anyone"

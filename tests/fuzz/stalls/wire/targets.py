@@ -26,7 +26,7 @@ STREAM: Final = 1 << 20
 """The bytes to use for repeated content that the node does not limit, such as pipelined
 requests."""
 RULES: Final = """
-auth.anonymous = "600/hour"
+auth.anonymous = "2000/hour"
 [keys."open/{id}"]
 list = "anyone"
 write = "anyone"

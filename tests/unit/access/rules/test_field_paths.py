@@ -74,8 +74,8 @@ def test_counting_does_not_change_what_linked_sites_exchange(
     text: bytes, counted: bytes, bare: bytes
 ) -> None:
     database, (rule,) = Site(RULES).node.node.catalogue.by_name[b"d"], parse(RULES).keys
-    assert value_checks.with_counts(rule, database, b"posts/1", text) == counted
-    assert value_checks.with_counts(rule, database, b"posts/1", counted) is counted
+    assert value_checks.with_counts(rule, database.key_index, b"posts/1", text) == counted
+    assert value_checks.with_counts(rule, database.key_index, b"posts/1", counted) is counted
     assert {value_checks.without_counts(rule, one) for one in (text, counted)} == {bare}
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.access.tokens.secrets import PER_ADDRESS, TOTAL, HashQueue
+from nuntwist.access.tokens.secrets import PER_ADDRESS, TOTAL, ScryptSecrets
 from nuntwist.errors import CommandError
 
 
@@ -17,18 +17,18 @@ class Threads:
     """
 
     def __init__(self, count: int = 2) -> None:
-        self.queue = HashQueue(count)
+        self.secrets = ScryptSecrets(self._in_thread, bytes, threads=count)
         self.begun: list[str] = []
         self.at_work: list[Deferred[Any]] = []
         self.results: dict[str, Any] = {}
 
-    def add(self, name: str, address: str, failures: float = 0.0) -> None:
-        def work() -> Deferred[Any]:
-            self.begun.append(name)
-            self.at_work.append(Deferred())
-            return self.at_work[-1]
+    def _in_thread(self, check: object, secret: bytes, stored: bytes) -> Deferred[Any]:
+        self.begun.append(secret.decode())
+        self.at_work.append(Deferred())
+        return self.at_work[-1]
 
-        done = self.queue.add(address, failures, work)
+    def add(self, name: str, address: str, failures: float = 0.0) -> None:
+        done = self.secrets.verify(name.encode(), address.encode(), address, failures)
         done.addBoth(lambda result: self.results.__setitem__(name, result))
 
     def end(self, count: int = 1) -> None:
@@ -67,6 +67,16 @@ def test_a_new_address_waits_for_only_a_few_checks_during_a_flood() -> None:
         threads.add("right", f"new {number}")
         threads.end(4)
         assert "right" in threads.begun[before:]
+
+
+def test_an_address_with_failed_logins_goes_later_but_not_behind_a_whole_flood() -> None:
+    threads = Threads(1)
+    for number in range(10):
+        threads.add(f"flood {number}", "a")
+    threads.add("after a typo", "b", 1.5)
+    threads.add("first login", "c")
+    threads.end(4)
+    assert threads.begun == ["flood 0", "first login", "flood 1", "flood 2", "after a typo"]
 
 
 def test_checks_beyond_the_limit_of_one_address_are_refused() -> None:

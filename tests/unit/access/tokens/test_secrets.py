@@ -159,8 +159,9 @@ def test_identical_concurrent_checks_share_one_computation() -> None:
     right = [result_of(keeper.verify(b"right", STORED)) for _ in range(5)]
     wrong = [result_of(keeper.verify(b"wrong", STORED)) for _ in range(5)]
     other = result_of(keeper.verify(b"right", hash_secret(b"right", b"else", 1)))
+    while threads.waiting:
+        threads.run()
     assert threads.count == 3
-    threads.run()
     assert right == [[True]] * 5
     assert wrong == [[False]] * 5
     assert other == [True]
@@ -305,7 +306,7 @@ def test_the_dummy_hash_has_the_usual_cost_and_matches_no_empty_secret(threads: 
 def test_a_login_is_refused_and_counted_when_too_many_checks_are_waiting(
     node: MemoryNode, threads: Threads, logged: list[LogEvent]
 ) -> None:
-    clients = [node.tcp() for _ in range(PER_ADDRESS + 6)]
+    clients = [node.tcp() for _ in range(PER_ADDRESS + 4)]
     for number, client in enumerate(clients):
         client.send(f"use-db d wrong{number}\nping")
     refused = f"error {TOO_MANY.text} \npong\nok \n"

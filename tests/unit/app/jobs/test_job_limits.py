@@ -5,6 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
+from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.app import App, JobDatabase, Refused
 from nuntwist.app.jobs import runner
@@ -40,14 +41,17 @@ def test_an_address_has_a_share_and_back_ends_have_a_reserve(app: App) -> None:
         return page.call("call", name="schedule", args=args).get("message", "")
 
     assert [refusal(1, "a"), refusal(1, "b"), refusal(1, "b"), refusal(2, "c")] == [""] * 4
-    assert "one address may have 2" in refusal(1)
-    assert "one address may have 2" in refusal(1, "c")
+    with capturedLogs() as events:
+        assert refusal(1) == "one address may have 2 stored jobs: wait until they have run"
+        assert "one address may have 2" in refusal(1, "c")
+    assert sum("raise NUN_MAX_JOBS" in formatEvent(event) for event in events) == 1
     ask(node, "call", name="cancel", args={"key": "a"})
     assert not any(refusal(address) for address in range(1, 17))
     assert "only back ends" in refusal(99)
     for _ in range(2):
         schedule(node, "declined", after=DAY)
-    assert "may store 20" in ask(node, "call", name="schedule", args={"job": "declined"})["message"]
+    assert refusal(99) == "a database may store 20 jobs"
+    assert "NUN_MAX_JOBS" in ask(node, "call", name="schedule", args={"job": "declined"})["message"]
     assert len(states(node)) == 20
 
 

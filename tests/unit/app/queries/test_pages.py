@@ -88,9 +88,31 @@ def test_a_cursor_hides_a_row_that_was_filtered_out() -> None:
     ordinary = read(site)["end"]
     site.set({"messages/a/secret": message(4.5, hidden=True)})
     result = read(site)
-    assert (texts(result), len(result["ids"])) == ("5", 1)
+    assert (texts(result), len(result["ids"]), result["scanned"]) == ("5", 1, 2)
     assert b"secret" not in urlsafe_b64decode(result["end"])
     assert len(result["end"]) == len(ordinary)
+
+
+@pytest.mark.parametrize("uses_where", [False, True])
+def test_only_where_keeps_a_row_secret_from_a_caller_who_chooses_a_bound(uses_where: bool) -> None:
+    code = CODE
+    if uses_where:
+        removed, *added = (line[1:] for line in blocks(GUIDE, "diff")[0].splitlines())
+        code = CODE.replace(removed, "\n".join(added))
+    site = chat(code.replace("reverse=True", 'reverse=True, from_=context.get("bound")'))
+    site.set({f"messages/a/{at}": message(at, hidden=False) for at in range(6)})
+
+    def probe() -> list[Any]:
+        results = []
+        for bound in range(7):
+            site.set({"bound": bound})
+            results.append(read(site))
+        return results
+
+    before = probe()
+    assert texts(before[0]) == "5 4"
+    site.set({"messages/a/secret": message(4.5, hidden=True)})
+    assert (probe() == before) == uses_where
 
 
 @pytest.mark.parametrize("field", ["after", "until"])

@@ -218,16 +218,17 @@ def blocking_app(gate: threading.Event, **options: Any) -> App:
 
 
 def test_a_flood_from_one_address_leaves_threads_for_others_and_for_jobs(
-    gate: threading.Event,
+    gate: threading.Event, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    app = blocking_app(gate)
+    monkeypatch.setattr(runner, "MAX_WAITING", 100)
+    app = blocking_app(gate, timeout=60)
 
     @app.job
     def job(db: Database) -> None:
         db.set("job", True)
 
     node = start(app)
-    flood = [Client(node, "GET /slow") for _ in range(8 + runner.MAX_WAITING_OF_ADDRESS + 1)]
+    flood = [Client(node, "GET /slow") for _ in range(8 + runner.MAX_WAITING + 1)]
     assert len(application_threads("route")) == 8
     assert [request.status for request in flood[-2:]] == [None, 429]
     assert Client(node, "GET /quick", address=2).wait()[0] == 200
@@ -253,6 +254,25 @@ def test_an_office_may_open_a_page_that_requests_a_route_several_times(
         gate.set()
         node.run_threads()
         assert {request.status for request in requests} == {200}
+
+
+def test_a_request_waits_for_a_thread_for_half_a_minute(gate: threading.Event) -> None:
+    node = start(blocking_app(gate, timeout=60))
+    requests = [Client(node, "GET /slow") for _ in range(10)]
+    node.clock.advance(29)
+    gate.set()
+    assert requests[-1].wait()[0] == 200
+
+
+def test_a_route_with_too_many_blocked_threads_holds_up_no_other_route(
+    gate: threading.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nuntwist.app.execution.executor.MAX_ABANDONED", 1)
+    node = start(blocking_app(gate, timeout=1))
+    Client(node, "GET /slow")
+    node.clock.advance(2)
+    assert Client(node, "GET /slow").status == 503
+    assert Client(node, "GET /quick").wait()[0] == 200
 
 
 def test_a_request_whose_client_has_left_runs_only_if_it_has_started(gate: threading.Event) -> None:

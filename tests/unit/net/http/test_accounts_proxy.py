@@ -107,31 +107,36 @@ def test_an_invalid_response_becomes_502(site: Site, response: bytes) -> None:
     assert site.node.node.counters.accounts_failed == 1
 
 
-def test_an_office_gets_its_tokens_at_once_and_does_not_delay_another_address(site: Site) -> None:
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_a_form_gets_a_readable_error_and_only_a_get_is_reloaded(site: Site, method: str) -> None:
+    client = Connection(site.node, site.http)
+    client.deliver(f"{method} /accounts/login/ HTTP/1.1\r\nAccept: text/html\r\n\r\n".encode())
+    site.respond(b"")
+    response = client.taken()
+    assert b"\r\n\r\nAccounts are unavailable." in response
+    assert (b"Refresh: 10" in response) == (method == "GET")
+
+
+def test_a_hall_gets_its_tokens_at_once_and_does_not_delay_another_address(site: Site) -> None:
     site.node.policy.trusted = TrustedProxies([SENDER])
-    office = [site.post("X-Forwarded-For: 10.0.0.1") for _ in range(200)]
+    hall = [site.post("X-Forwarded-For: 10.0.0.1") for _ in range(1_400)]
     other = site.post("X-Forwarded-For: 10.0.0.2")
-    site.respond(OK)
     assert b"x-forwarded-for: 10.0.0.2" in site.upstream[-1].taken()
     while site.upstream:
         site.respond(OK)
-    assert all(b" 200 " in client.taken() for client in [*office, other])
+    assert all(b" 200 " in client.taken() for client in [*hall, other])
 
 
-def test_requests_count_until_they_time_out_even_if_their_clients_leave(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(proxy, "MAX_PENDING", proxy.MAX_PENDING_PER_ADDRESS + 1)
-    site.node.policy.trusted = TrustedProxies([SENDER])
-    for _ in range(proxy.MAX_PENDING_PER_ADDRESS):
-        site.post().close()
-        site.node.clock.advance(0.001)
-    assert b" 429 " in site.post().taken()
-    waiting = site.post("X-Forwarded-For: 10.0.0.1")
-    assert b" 503 " in site.post("X-Forwarded-For: 10.0.0.2").taken()
-    assert len(site.upstream) == proxy.MAX_CONNECTIONS
-    site.node.clock.advance(proxy.TIMEOUT_SECONDS + 1)
+def test_a_request_whose_client_has_left_counts_only_if_it_was_forwarded(site: Site) -> None:
+    for client in [site.post() for _ in range(proxy.MAX_CONNECTIONS)]:
+        client.close()
+    site.node.clock.advance(2)
+    waiting = site.post()
+    assert len(site.upstream) == proxy.MAX_CONNECTIONS // 2
+    site.node.clock.advance(2 * proxy.TIMEOUT_SECONDS)
+    assert len(site.upstream) == proxy.MAX_CONNECTIONS // 2 + 1
     assert b" 502 " in waiting.taken()
+    assert site.node.node.counters.accounts_failed == len(site.upstream)
     assert all(connection.closed for connection in site.upstream)
     site.upstream.clear()
     client = site.post()

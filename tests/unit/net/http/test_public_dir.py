@@ -346,8 +346,10 @@ def test_downloads_behind_a_proxy_count_for_their_client(
     monkeypatch.setattr("nuntwist.testing.MemoryTransport", counted_transport)
     client = stalled_download(node, public, behind + b"\r\n")
     assert node.request(b"GET", b"", b"/data", behind)[0].startswith(b"HTTP/1.1 429 ")
+    node.policy.connections.remove(client.transport.slot)
     client.close()
-    assert node.request(b"GET", b"", b"/data", behind)[1] == DATA
+    for _ in range(2):
+        assert node.request(b"GET", b"", b"/data", behind)[1] == DATA
 
 
 def test_the_fallback_page_is_served_only_for_unknown_paths(get: Get, public: Path) -> None:

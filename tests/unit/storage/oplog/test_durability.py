@@ -229,7 +229,7 @@ def test_only_the_active_segment_reserves_space_on_a_real_disk(
     log.open()
     while log.segments < 3:
         log.append(EPOCH, run(log.count + 1, 100))
-        found = [path.stat() for path in sorted(tmp_path.iterdir())]
+        found = [path.stat() for path in sorted(tmp_path.glob("*.seg"))]
         *full, active = (one.st_blocks * 512 - one.st_size for one in found)
         assert active >= 1 << 16
         assert all(ahead < 1 << 14 for ahead in full)

@@ -14,6 +14,7 @@ from nuntwist.base.log_entry import LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import MemoryFiles, Stopped, write_all
 from nuntwist.storage.oplog import inspect
+from nuntwist.storage.oplog.flushed_index import FLUSHED
 from nuntwist.storage.oplog.inspect import Logged, read_entries, segment_reports
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import Newer, encode
@@ -253,6 +254,7 @@ def test_every_flipped_bit_is_detected_and_the_repair_keeps_the_records_before_i
                 assert damages(files) == []
                 log = opened(files)
                 assert all_of(log) == run(1, before), (name, at, bit)
+                files.contents.pop(FLUSHED, None)
                 assert saved_bytes(files) == b"".join(damaged.values())
                 log.append(LATER, run(before + 1, 1))
                 assert all_of(opened(files)) == run(1, before + 1)
@@ -430,7 +432,7 @@ def test_a_repair_that_crashes_at_any_step_is_completed_by_the_next(power_lost: 
         after = contents(files)
         for name, data in whole.contents.items():
             assert after[name] == data, (stop_at, name)
-        for name in set(after) - set(whole.contents):
+        for name in set(after) - {*whole.contents, FLUSHED}:
             # The only extra file may be a complete copy that the first repair made before the
             # crash.
             assert name.startswith(f"{TWO}.cut-"), stop_at

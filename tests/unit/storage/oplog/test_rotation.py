@@ -89,6 +89,7 @@ def test_without_snapshots_the_log_is_not_trimmed_and_writes_are_refused(
         response = client.ask(f"set k{number} v")
         number += 1
     assert "the log has reached twice its limit" in response
+    assert "NUN_" not in response
     assert node.node.snapshots.log_is_full()
     (line,) = [text for text in map(formatEvent, events) if "writes are refused" in text]
     assert "NUN_MAX_OP_LOG_SIZE" in line

@@ -18,6 +18,7 @@ from nuntwist.errors import CorruptData, LogFailed, StartError
 from nuntwist.interfaces import IOplog
 from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog import segment
+from nuntwist.storage.oplog.flushed_index import FLUSHED, forget_flushed
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
@@ -105,6 +106,10 @@ def opened(files: MemoryFiles) -> FileOplog:
     return log
 
 
+def segments_of(files: MemoryFiles) -> dict[str, bytearray]:
+    return {name: data for name, data in files.contents.items() if name != FLUSHED}
+
+
 def fill(files: MemoryFiles, batches: int = 3) -> bytes:
     """Append batches of two entries each, and return the contents of the segment."""
     log = opened(files)
@@ -149,6 +154,7 @@ def test_a_tail_torn_at_any_byte_is_truncated_with_a_warning(
     whole = fill(files, 3)
     remaining = len(fill(MemoryFiles(), 2))
     for size in range(remaining, len(whole)):
+        forget_flushed(files)
         files.contents[NAME][:] = whole[:size]
         warnings.clear()
         log = opened(files)
@@ -167,6 +173,7 @@ def test_a_tail_torn_at_any_byte_is_truncated_with_a_warning(
 def test_a_segment_with_a_torn_header_opens_as_an_empty_log(files: MemoryFiles) -> None:
     for size in range(len(SEGMENT_HEAD) + 1):
         for begin in (SEGMENT_HEAD[:size], bytes(size)):
+            forget_flushed(files)
             files.contents[NAME] = bytearray(begin)
             log = opened(files)
             assert (log.last, log.size) == (START, len(SEGMENT_HEAD))
@@ -361,10 +368,10 @@ def done(deferred: Deferred[int]) -> int:
 
 def test_a_new_segment_starts_when_the_current_one_is_full(files: MemoryFiles) -> None:
     log = filled(files, 30)
-    assert log.segments == len(files.contents) > 5
+    assert log.segments == len(segments_of(files)) > 5
     for name, data in files.contents.items():
         assert len(data) < 500 + 300, name
-    assert log.size == sum(map(len, files.contents.values()))
+    assert log.size == sum(map(len, segments_of(files).values()))
     again = small(files)
     for one in (log, again):
         assert all_of(one) == run(1, 90)
@@ -379,7 +386,7 @@ def test_a_new_segment_starts_when_the_current_one_is_full(files: MemoryFiles) -
 def test_all_segments_but_the_last_survive_a_power_loss(files: MemoryFiles) -> None:
     log = filled(files, 30)
     log.append(EPOCH, run(91, 1))
-    last = list(files.contents)[-1]
+    last = list(segments_of(files))[-1]
     files.restart(power_lost=True)
     remaining = small(files).last.index
     assert remaining + 1 == int(last.removeprefix("oplog-").removesuffix(".seg"))
@@ -411,7 +418,7 @@ def test_a_crash_at_any_step_of_rotation_keeps_exactly_the_acknowledged_entries(
 
 def test_a_gap_between_segments_stops_the_start(files: MemoryFiles) -> None:
     filled(files, 30)
-    names = list(files.contents)
+    names = list(segments_of(files))
     del files.contents[names[2]]
     with pytest.raises(CorruptData, match="it begins with index") as caught:
         small(files)
@@ -421,7 +428,7 @@ def test_a_gap_between_segments_stops_the_start(files: MemoryFiles) -> None:
 @pytest.mark.parametrize("cut", [1, 30, 200])
 def test_a_tail_torn_before_the_last_segment_stops_the_start(files: MemoryFiles, cut: int) -> None:
     filled(files, 30)
-    name = list(files.contents)[2]
+    name = list(segments_of(files))[2]
     del files.contents[name][-cut:]
     with pytest.raises(CorruptData):
         small(files)
@@ -441,7 +448,7 @@ def test_a_full_segment_is_used_until_the_next_can_be_created(
     else:
         files.failing["open"] = errno.EMFILE
     log.append(EPOCH, batch)
-    assert log.segments == len(files.contents) == 1
+    assert log.segments == len(segments_of(files)) == 1
     files.failing.clear()
     files.room = None
     log.append(EPOCH, run(log.count + 1, 3))
@@ -454,14 +461,14 @@ def test_the_oldest_covered_segments_are_deleted_until_the_log_fits_its_limit(
 ) -> None:
     log = filled(files, 60, limit=9_000)
     assert log.size > 9_000
-    names = list(files.contents)
+    names = list(segments_of(files))
     assert done(log.forget(2)) == 0
-    assert list(files.contents) == names
+    assert list(segments_of(files)) == names
     freed = done(log.forget(1_000))
     assert freed > 0
     assert log.size <= 9_000 < log.size + 1_500
-    gone = len(names) - len(files.contents)
-    assert list(files.contents) == names[gone:]
+    gone = len(names) - len(segments_of(files))
+    assert list(segments_of(files)) == names[gone:]
     assert log.first == int(names[gone].removeprefix("oplog-").removesuffix(".seg"))
     assert log.count == 180 - log.first + 1
     again = small(files, limit=9_000)
@@ -508,10 +515,10 @@ def test_a_segment_that_cannot_be_removed_leaves_no_gap(
     files: MemoryFiles, warnings: list[LogEvent]
 ) -> None:
     log = filled(files, 60, limit=9_000)
-    before = list(files.contents)
+    before = list(segments_of(files))
     files.failing["remove"] = errno.EACCES
     assert done(log.forget(1_000)) == 0
-    assert list(files.contents) == before
+    assert list(segments_of(files)) == before
     assert warnings[-1]["error"] == "Permission denied"
     files.failing.clear()
     assert done(log.forget(1_000)) > 0
@@ -555,7 +562,7 @@ def test_concurrent_requests_to_trim_delete_each_segment_once(
     fires.callback(function(*args))
     assert freed[:2] == [0, 0]
     assert freed[2] > 0
-    assert log.size == sum(map(len, files.contents.values())) <= 9_000
+    assert log.size == sum(map(len, segments_of(files).values())) <= 9_000
     assert [event for event in warnings if "error" in event] == []
 
 

@@ -9,8 +9,9 @@ import pytest
 
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.errors import CorruptData
-from nuntwist.server.data_loading import accept_torn_write
+from nuntwist.server.data_loading import accept_loss, accept_torn_write
 from nuntwist.storage.data_directory import MemoryFiles
+from nuntwist.storage.oplog.flushed_index import FLUSHED
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.repair import carry_out, plan
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
@@ -57,6 +58,13 @@ def test_a_log_that_is_zeroed_from_any_sector_boundary_keeps_the_records_before_
                 assert files.contents[f"{NAME}.cut-{kept}"] == torn[kept:]
             log.append(EPOCH, run(log.last.index + 1, 1))
             assert opened(files).last == log.last
+
+
+def test_a_short_record_is_torn_wherever_the_zeros_begin_in_its_header() -> None:
+    for length in range(300, 410):
+        files, ends = written(b"a" * length, b"b")
+        zero(files, SECTOR)
+        assert opened(files).last.index == sum(end <= SECTOR for end in ends)
 
 
 def test_a_zeroed_sector_is_accepted_only_in_the_last_record_of_the_last_segment() -> None:
@@ -109,3 +117,54 @@ def test_a_member_with_a_torn_write_does_not_count_as_complete() -> None:
     accept = partial(accept_torn_write, identity, memory_storage(), "disk")
     FileOplog(files, 1, accept_torn_write=accept).open()
     assert NodeIdentity(files, random.Random(1)).hard_state.incomplete
+
+
+def flushed_and_killed() -> tuple[MemoryFiles, list[int]]:
+    """Return a log of 100 flushed records that was not closed, and the ends of the records."""
+    files = MemoryFiles()
+    log = FileOplog(files, 1, durability="disk")
+    log.open()
+    ends = []
+    for entry in run(1, 100):
+        steps = files.steps
+        log.append(EPOCH, [entry])
+        assert files.steps == steps + 2, "one write and one flush"
+        ends.append(log.size)
+    return files, ends
+
+
+@pytest.mark.parametrize("damage", ["sectors", "records", "truncation", "removal"])
+def test_the_loss_of_flushed_entries_stops_the_start_after_a_crash(damage: str) -> None:
+    files, ends = flushed_and_killed()
+    if damage == "removal":
+        files.remove(NAME)
+    elif damage == "truncation":
+        del files.contents[NAME][ends[9] :]
+    else:
+        zero(files, 2 * SECTOR if damage == "sectors" else ends[9])
+    before = files.copy()
+    with pytest.raises(CorruptData, match=r"had been flushed .* to 100"):
+        opened(files)
+    assert files.contents == before.contents
+    repair = plan(files)
+    list(carry_out(files, repair))
+    assert repair.lost == (opened(files).last.index + 1, None)
+
+
+@pytest.mark.parametrize("content", [b"", bytes(30), b"%020d 00000000\n" % 900])
+def test_a_torn_record_of_the_flushed_index_does_not_stop_the_start(content: bytes) -> None:
+    files, _ = flushed_and_killed()
+    files.contents[FLUSHED][:] = content
+    assert opened(files).last.index == 100
+
+
+@pytest.mark.parametrize("state", [{"formed": 7}, {"shared": 7}, {"reader": True}])
+def test_a_node_of_a_replica_set_starts_without_flushed_entries(state: dict[str, int]) -> None:
+    files, ends = flushed_and_killed()
+    zero(files, ends[9])
+    identity = NodeIdentity(files, random.Random(1))
+    assert not accept_loss(identity)
+    identity.save(**state)
+    FileOplog(files, 1, accept_loss=partial(accept_loss, identity)).open()
+    assert identity.hard_state.incomplete == ("formed" in state)
+    assert opened(files).last.index == 10

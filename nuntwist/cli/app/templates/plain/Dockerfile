@@ -1,4 +1,5 @@
-# Serves the application on $PORT. Mount a volume at /data, and set NUN_USER and NUN_PWD.
+# Serves the application on $PORT. Set NUN_USER and NUN_PWD.
+# Mount a volume at /data, unless NUN_OPLOG keeps the data in PostgreSQL.
 FROM docker.io/library/python:3.11-slim
 ENV PATH=/opt/venv/bin:$PATH PYTHONUNBUFFERED=1
 WORKDIR /app
@@ -12,7 +13,7 @@ RUN ls nuntwist-*.whl || { echo "Copy the wheel of nuntwist beside the Dockerfil
 COPY . .
 RUN chmod -R a+rX .
 # Whatever $PORT is, the node also listens on 127.0.0.1:3013, where `nun-db backup` looks for it.
-ENV NUN_DBS_DIR=/data ACCOUNTS_DATA=/data/accounts NUN_HTTP_ADDR=127.0.0.1:3013
+ENV NUN_DBS_DIR=/data NUN_HTTP_ADDR=127.0.0.1:3013
 EXPOSE 3013
 # The check uses a plain socket, because http.client would double its memory.
 HEALTHCHECK --interval=10s --start-period=5m CMD ["python", "-I", "-S", "-c", \

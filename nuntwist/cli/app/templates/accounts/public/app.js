@@ -26,6 +26,18 @@ db.onuser = (user) => {
   ];
 };
 
+// Why the page is not online. The client keeps trying, and clears the problem when it has connected.
+const PROBLEMS = {
+  unreachable: "The server cannot be reached. Trying again…",
+  busy: "The server is full at the moment. Trying again…",
+  rate_limited: "Too many visitors have come from your network. Trying again…",
+  no_token: "The sign-in service is not available. Trying again…",
+  login_refused: "The server does not accept your login at the moment.",
+};
+db.onproblem = (problem) => {
+  find("#connection").textContent = PROBLEMS[problem] ?? "";
+};
+
 // Look for new invitations whenever the page connects.
 db.onstatus = (status) => {
   if (status === "online") db.call("accept_invitations").catch(console.warn);

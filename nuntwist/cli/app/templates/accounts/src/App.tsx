@@ -1,4 +1,4 @@
-import { useAccount, useStatus, useUser, useWatch } from "nuntwist/react";
+import { useAccount, useProblem, useStatus, useUser, useWatch } from "nuntwist/react";
 import { useEffect, useState } from "react";
 import { accounts, db } from "./db";
 
@@ -24,10 +24,18 @@ export function App() {
     if (confirm("Delete your account and all your notes?")) showFailure(accounts.delete());
   }
 
-  if (!user || accountStatus === "loading") return <main>Connecting…</main>;
+  if (!user || accountStatus === "loading") {
+    return (
+      <main>
+        <p>Connecting…</p>
+        <ConnectionProblem />
+      </main>
+    );
+  }
   return (
     <main>
       <h1>Notes</h1>
+      <ConnectionProblem />
       {email ? (
         <p>
           Signed in as <b>{email}</b>. <a href="/accounts/logout/">Sign out</a>
@@ -87,5 +95,23 @@ function Form({ label, button, send }: { label: string; button: string; send: (t
       <input name="text" aria-label={label} placeholder={label} maxLength={280} autoComplete="off" required />
       <button>{button}</button>
     </form>
+  );
+}
+
+// Why the page is not online. The client keeps trying, and clears the problem when it has connected.
+const PROBLEMS = {
+  unreachable: "The server cannot be reached. Trying again…",
+  busy: "The server is full at the moment. Trying again…",
+  rate_limited: "Too many visitors have come from your network. Trying again…",
+  no_token: "The sign-in service is not available. Trying again…",
+  login_refused: "The server does not accept your login at the moment.",
+};
+
+function ConnectionProblem() {
+  const problem = useProblem(db);
+  return (
+    <div id="connection" role="status">
+      {problem && PROBLEMS[problem]}
+    </div>
   );
 }

@@ -4,6 +4,18 @@ const db = connect({ database: "app" });
 const form = document.querySelector("form");
 const problem = document.querySelector("#problem");
 
+// Why the page is not online. The client keeps trying, and clears the problem when it has connected.
+const PROBLEMS = {
+  unreachable: "The server cannot be reached. Trying again…",
+  busy: "The server is full at the moment. Trying again…",
+  rate_limited: "Too many visitors have come from your network. Trying again…",
+  no_token: "The sign-in service is not available. Trying again…",
+  login_refused: "The server does not accept your login at the moment.",
+};
+db.onproblem = () => {
+  document.querySelector("#connection").textContent = PROBLEMS[db.problem] ?? "";
+};
+
 // A watch calls its function now, and again after each change by any visitor.
 db.watch("notes/*", { order_by: "at", reverse: true, limit: 20 }, (notes) => {
   const items = [...notes.values()].map((note) => {

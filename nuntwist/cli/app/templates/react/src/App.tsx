@@ -1,4 +1,4 @@
-import { useWatch } from "nuntwist/react";
+import { useProblem, useWatch } from "nuntwist/react";
 import { type SyntheticEvent, useState } from "react";
 import { db } from "./db";
 
@@ -26,6 +26,7 @@ export function App() {
   return (
     <main>
       <h1>My application</h1>
+      <ConnectionProblem />
       <p>
         Open this page in a second window: both show the same die and notes. Then edit{" "}
         <code>src/App.tsx</code>, <code>rules.toml</code> or <code>functions.py</code>.
@@ -56,5 +57,23 @@ export function App() {
         ))}
       </ul>
     </main>
+  );
+}
+
+// Why the page is not online. The client keeps trying, and clears the problem when it has connected.
+const PROBLEMS = {
+  unreachable: "The server cannot be reached. Trying again…",
+  busy: "The server is full at the moment. Trying again…",
+  rate_limited: "Too many visitors have come from your network. Trying again…",
+  no_token: "The sign-in service is not available. Trying again…",
+  login_refused: "The server does not accept your login at the moment.",
+};
+
+function ConnectionProblem() {
+  const problem = useProblem(db);
+  return (
+    <div id="connection" role="status">
+      {problem && PROBLEMS[problem]}
+    </div>
   );
 }

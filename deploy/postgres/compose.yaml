@@ -1,0 +1,92 @@
+# An application as several instances on PostgreSQL and S3, behind Caddy. See
+# docs/operations/instances.md, which also shows the file .env that belongs beside this one.
+#
+# This file has not been run with a container engine. A test starts PostgreSQL, SeaweedFS, Caddy and
+# the instances as plain processes, with the Caddyfile, the application's variables and the release
+# command below. That does not check the images, the network, the volumes or the published ports.
+x-app: &app
+  build: ${APP:?}
+  # The file has the admin, the cluster secret, the mail server and the secrets of the functions.
+  env_file: .env
+  depends_on:
+    postgres: {condition: service_healthy}
+    bucket: {condition: service_completed_successfully}
+
+x-settings: &settings
+  NUN_OPLOG: postgresql://nuntwist:${POSTGRES_PASSWORD:?}@postgres:5432/nuntwist
+  NUN_FILES: s3://app/files
+  NUN_S3_API_URL: http://s3:8333
+  NUN_S3_KEY_ID: nuntwist
+  NUN_S3_SECRET_KEY: ${S3_PASSWORD:?}
+  NUN_TRUSTED_PROXIES: 172.29.93.0/24
+  ACCOUNTS_ORIGIN: https://${DOMAIN:?}
+
+services:
+  app:
+    <<: *app
+    environment: *settings
+    # An instance divides this memory among its data and its clients.
+    mem_limit: 1g
+    restart: unless-stopped
+    stop_grace_period: 1m
+    deploy: {replicas: 3}
+
+  # This runs only on demand: docker compose run --build --rm release
+  release:
+    <<: *app
+    profiles: [release]
+    environment: {<<: *settings, NUN_URL: "http://app:3013"}
+    command: ["sh", "-c", "nun-db apply --check && nun-db apply"]
+    mem_limit: 1g
+
+  caddy:
+    image: caddy:2.11
+    environment: {DOMAIN: "${DOMAIN:?}"}
+    ports: ["80:80", "443:443"]
+    volumes: ["./Caddyfile:/etc/caddy/Caddyfile:ro", "caddy:/data"]
+    restart: unless-stopped
+
+  postgres:
+    image: postgres:17
+    environment: {POSTGRES_PASSWORD: "${POSTGRES_PASSWORD:?}"}
+    configs: [{source: role, target: /docker-entrypoint-initdb.d/role.sql}]
+    volumes: ["postgres:/var/lib/postgresql/data"]
+    healthcheck: {test: "pg_isready --host 127.0.0.1 --username nuntwist", interval: 2s, retries: 30}
+    restart: unless-stopped
+
+  s3:
+    image: chrislusf/seaweedfs:4.18
+    command: ["server", "-dir=/data", "-ip=s3", "-s3", "-master.telemetry=false"]
+    environment: {AWS_ACCESS_KEY_ID: nuntwist, AWS_SECRET_ACCESS_KEY: "${S3_PASSWORD:?}"}
+    volumes: ["s3:/data"]
+    healthcheck: {test: "wget -q -O /dev/null http://s3:8333/healthz", interval: 2s, retries: 30}
+    restart: unless-stopped
+
+  bucket:
+    image: chrislusf/seaweedfs:4.18
+    entrypoint: ["sh", "-c", "echo s3.bucket.create -name app | weed shell -master=s3:9333"]
+    depends_on:
+      s3: {condition: service_healthy}
+
+  # For a trial only: this shows the mail that it receives, and sends none.
+  mail:
+    image: axllent/mailpit:v1.27
+    profiles: [mail]
+    ports: ["127.0.0.1:8025:8025"]
+
+configs:
+  # The application is no superuser. The superuser can log in only inside the container.
+  role:
+    content: |
+      CREATE ROLE nuntwist LOGIN PASSWORD '${POSTGRES_PASSWORD:?}';
+      CREATE DATABASE nuntwist OWNER nuntwist;
+      ALTER ROLE postgres PASSWORD NULL;
+
+networks:
+  default:
+    ipam: {config: [{subnet: 172.29.93.0/24}]}
+
+volumes:
+  caddy:
+  postgres:
+  s3:

@@ -1,0 +1,98 @@
+"""Finds the accounts for a subcommand, in a directory or in PostgreSQL, and opens them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from nuntwist.accounts.config import PostgresLocation, postgres_location
+from nuntwist.cli.accounts.extra import require_extra, require_postgres_extra
+from nuntwist.cli.output import CliError, printable
+
+if TYPE_CHECKING:
+    from nuntwist.accounts.postgresql import AccountsSchema
+
+
+def find() -> Path | PostgresLocation:
+    """Return where the environment says that the accounts are.
+
+    :raise NodeError: if it names no place, or an invalid one.
+    """
+    return postgres_location(os.environ) or _data_directory()
+
+
+def served_directory() -> Path:
+    """Return the directory in which ``nun-db serve`` keeps the accounts, or would keep them."""
+    node_data = os.path.expanduser(os.environ.get("NUN_DBS_DIR", ""))
+    return Path(os.environ.get("ACCOUNTS_DATA") or os.path.abspath(Path(node_data, "accounts")))
+
+
+def _data_directory() -> Path:
+    """Return the directory that ``ACCOUNTS_DATA`` names, or else that of ``nun-db serve``.
+
+    :raise CliError: if the environment names neither.
+    """
+    directory = served_directory()
+    # Any node can have NUN_DBS_DIR, also one whose accounts server keeps its data elsewhere.
+    is_served = bool(os.environ.get("NUN_DBS_DIR")) and os.path.isdir(directory)
+    if not (os.environ.get("ACCOUNTS_DATA") or is_served):
+        raise CliError(
+            "Set ACCOUNTS_DATA to the directory of the accounts server's data, or NUN_DBS_DIR to"
+            " that of a nun-db serve with accounts. For accounts in PostgreSQL, set NUN_OPLOG or"
+            " ACCOUNTS_POSTGRES_URL."
+        )
+    return directory
+
+
+def schema_at(location: PostgresLocation) -> AccountsSchema:
+    """Return the schema at a location, without connecting; raise NodeError if it is invalid."""
+    require_postgres_extra()
+    from nuntwist.accounts.postgresql import AccountsSchema
+
+    return AccountsSchema(location)
+
+
+def existing_schema(location: PostgresLocation) -> AccountsSchema:
+    """Return the schema at a location; raise NodeError if it is unreachable or has no tables."""
+    schema = schema_at(location)
+    if not schema.exists():
+        raise CliError(
+            f"There are no accounts in {location}: check {location.variable} and NUN_SET_NAME, or"
+            " start the server once."
+        )
+    return schema
+
+
+@contextmanager
+def django_on(store: Path | PostgresLocation, backup_file: Path | None = None) -> Iterator[None]:
+    """Set up Django for a ``with`` block. A process can do this only once.
+
+    :param backup_file: an SQLite file to open as the second database.
+    :raise CliError: if a query fails.
+    """
+    require_extra()
+    import django
+    from django.conf import settings
+    from django.db import Error, connections
+
+    os.environ["DJANGO_SETTINGS_MODULE"] = "nuntwist.accounts.settings"
+    if isinstance(store, Path):
+        os.environ["ACCOUNTS_DATA"] = str(store)
+    # These settings are required, but a subcommand serves no page and sends no mail.
+    os.environ["ACCOUNTS_ORIGIN"] = "http://localhost"
+    os.environ["ACCOUNTS_MAIL"] = "print"
+    if backup_file is not None:
+        settings.DATABASES["backup"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": backup_file}
+    django.setup()
+    from nuntwist.accounts import database
+
+    try:
+        yield
+    except Error as error:
+        raise CliError(printable(database.describe(error))) from None
+    finally:
+        connections.close_all()
+        database.close_pool()

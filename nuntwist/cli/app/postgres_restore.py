@@ -1,0 +1,105 @@
+"""``nun-db restore-app`` into PostgreSQL and S3, for an application that runs as instances.
+
+The replica set must be unused, so no instance runs, and the command starts a private node. A marker
+keeps instances from starting until everything is restored (:mod:`nuntwist.cli.serve.stored_set`).
+While the marker is there, another run replaces whatever an earlier one has left.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import IO, Final
+
+from nuntwist.access.rule_compatibility import NEEDS_BUCKET
+from nuntwist.accounts.config import PostgresLocation, postgres_location
+from nuntwist.cli.accounts import backup as accounts
+from nuntwist.cli.accounts import store
+from nuntwist.cli.accounts.extra import require_extra
+from nuntwist.cli.archive_files import file_errors, reading, scratch_directory
+from nuntwist.cli.backup import send, verify
+from nuntwist.cli.files.backup_folder import BackupFolder
+from nuntwist.cli.files.backups import FileRestore
+from nuntwist.cli.offline_restore import private_node
+from nuntwist.cli.output import CliError, interruptible, say
+from nuntwist.cli.serve.stored_set import StoredSet
+from nuntwist.config import make_config
+from nuntwist.errors import NodeError
+from nuntwist.server.children.record import FILE_NAME, ChildrenRecord, read_record, write_record
+from nuntwist.storage.data_directory import DiskFiles
+
+_UNFINISHED: Final = "No instance serves this replica set until you have repeated the command."
+
+
+def restore_into_postgres(keys_file: Path, accounts_file: Path, allow_missing_files: bool) -> None:
+    """Restore the two files of a backup, of which the second may be missing; or raise NodeError."""
+    config = make_config({"app": os.curdir}, os.environ)
+    location = _accounts_location() if accounts_file.exists() else None
+    with file_errors("a temporary file"), ExitStack() as cleanup:
+        archive = cleanup.enter_context(reading(str(keys_file)))
+        contents = verify(archive, str(keys_file), [])
+        if contents.references.used() and not config.files.startswith("s3://"):
+            raise CliError(f"The backup has uploaded files, and {NEEDS_BUCKET}.")
+        children = read_record(DiskFiles(str(keys_file.parent)))
+        children = children or ChildrenRecord(accounts=location is not None)
+        if children.accounts and location is None:
+            raise CliError(
+                f"The application has accounts, but the backup lacks {accounts_file.name}: copy it"
+                f" from another backup. To restore without accounts, delete {FILE_NAME}."
+            )
+        if location is not None:
+            unpacked = cleanup.enter_context(accounts.unpacked(str(accounts_file)))
+        stored_set = cleanup.enter_context(StoredSet(config.oplog_url, config.set_name))
+        _reserve(stored_set, location)
+        try:
+            with interruptible("Interrupted."):
+                files = FileRestore(
+                    BackupFolder.of(str(keys_file), None), None, allow_missing_files
+                )
+                _restore_keys(archive, list(contents.counts), files, children)
+                if location is not None:
+                    # The check fails if the lock was lost, and another restore may have finished.
+                    accounts.import_into(location, unpacked, may_replace=stored_set.is_restoring)
+                    say("restored the accounts")
+                stored_set.finish_restore()
+        except NodeError as error:
+            raise CliError(f"{str(error).rstrip('.')}. {_UNFINISHED}") from None
+    say(f"Start the instances with NUN_SET_NAME={config.set_name}, and then run nun-db apply.")
+
+
+def _accounts_location() -> PostgresLocation:
+    require_extra()
+    # The command may run beside the single node that is being replaced.
+    os.environ.pop("ACCOUNTS_DATA", None)
+    location = postgres_location(os.environ)
+    assert location is not None
+    return location
+
+
+def _reserve(stored_set: StoredSet, location: PostgresLocation | None) -> None:
+    """Mark an unused replica set as being restored, or take over an unfinished restore."""
+    if not stored_set.lock_for_restore():
+        raise CliError(f"An instance or another restore is using {stored_set}.")
+    if stored_set.is_restoring():
+        return
+    if stored_set.has_data() or (location is not None and store.schema_at(location).exists()):
+        raise CliError(
+            f"There is data in {stored_set} already. Restore under an unused NUN_SET_NAME, and then"
+            " give the instances that name."
+        )
+    stored_set.begin_restore()
+
+
+def _restore_keys(
+    archive: IO[bytes], names: list[str], files: FileRestore, children: ChildrenRecord
+) -> None:
+    with tempfile.TemporaryDirectory(dir=scratch_directory()) as directory:
+        # With this record, the node has the memory limit of an instance.
+        write_record(DiskFiles(directory), children)
+        with private_node([], engine_cache=Path(directory)) as node:
+            # The memory may not hold both the backup and the data of an earlier run.
+            for name in node.databases().keys() - {"$admin"}:
+                node.send(f"drop-db {name}")
+            send(node, "force", archive, names, files=files)

@@ -1,0 +1,46 @@
+"""Each browser tells its page that the node is full. Browsers treat close codes differently."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.browsers.webdriver import Browser
+from tests.support.inputs.attacks import Caller
+from tests.support.processes.harness import Process
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
+
+CONNECTIONS = 8
+CONNECT = """
+window.problems = [];
+window.db = client.connect({ database: "d", token: "tok" });
+db.onproblem = (problem) => problems.push(problem ?? null);
+"""
+
+
+def test_a_page_learns_that_the_node_is_full_and_recovers(
+    any_browser: Browser, tmp_path: Path
+) -> None:
+    public = tmp_path / "public"
+    public.mkdir()
+    (public / "index.html").write_text('<!doctype html><link rel="icon" href="data:,">')
+    settings = {
+        "NUN_PUBLIC_DIR": str(public),
+        "NUN_TRUSTED_PROXIES": "127.0.0.1",
+        "NUN_MAX_CONNECTIONS": str(CONNECTIONS),
+    }
+    with Process(tmp_path, variables=settings) as node:
+        node.create("d")
+        host, port = node.address("HTTP")
+        tab = any_browser.open(f"http://{host}:{port}/")
+        tab.run("window.client = await import('/nuntwist.js');")
+        back_ends = [Caller((host, port), "d", token="tok") for _ in range(CONNECTIONS)]
+        tab.run(CONNECT)
+        tab.wait_for("db.problem === 'busy'")
+        for back_end in back_ends:
+            back_end.close()
+        tab.wait_for("db.status === 'online'")
+        assert tab.evaluate("problems") == ["busy", None]

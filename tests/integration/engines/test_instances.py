@@ -1,0 +1,221 @@
+"""``nun-db serve`` as instances on PostgreSQL: their start, the release command, and moving."""
+
+from __future__ import annotations
+
+import itertools
+import re
+import socket
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from nuntwist.client import Invalid
+from tests.support.browsers.domain import Mail, served
+from tests.support.processes.harness import LIMIT, clean_environment, wait_until
+from tests.support.processes.instances import NUN_DB, Served, nun_db
+from tests.support.processes.ports import free_ports
+from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
+from tests.support.servers.postgresql import PASSWORD, Postgres
+from tests.support.servers.s3 import BUCKET, KEY_ID, SECRET, WEED, Seaweed
+
+USES_APP_DATA = """
+import os, pathlib
+pathlib.Path(os.environ["NUN_APP_DATA"], "cache").touch()
+"""
+SINGLE = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "ACCOUNTS_ORIGIN": ORIGIN}
+Serve = Callable[..., Served]
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def postgres() -> Iterator[Postgres]:
+    with Postgres() as server:
+        yield server
+
+
+@pytest.fixture
+def settings(postgres: Postgres) -> dict[str, str]:
+    """Return the environment of all instances of a new replica set."""
+    return SINGLE | {
+        "NUN_OPLOG": postgres.url,
+        "NUN_SET_NAME": f"set{next(_numbers)}",
+        "NUN_CLUSTER_SECRET": "the-secret-of-the-instances",
+    }
+
+
+@pytest.fixture
+def app(tmp_path: Path) -> Path:
+    assert nun_db("init", "--accounts", tmp_path / "notes")[0] == 0
+    return tmp_path / "notes"
+
+
+@pytest.fixture
+def serve(app: Path) -> Iterator[Serve]:
+    with ExitStack() as stack:
+        mail = stack.enter_context(served(Mail))
+
+        def serve(directory: Path | None = None, **variables: str) -> Served:
+            directory = directory or app.with_name(f"data{next(_numbers)}")
+            server = Served(app, directory, ACCOUNTS_MAIL=f"smtp://{mail}", **variables)
+            return stack.enter_context(server)
+
+        yield serve
+
+
+def append(file: Path, text: str) -> None:
+    file.write_text(file.read_text() + text)
+
+
+def user_at(visitor: Visitor, server: Served) -> str:
+    visitor.url = server.url
+    return str(visitor.send("POST", "/accounts/token").json()["user"])
+
+
+def test_instances_start_together_and_only_the_release_command_changes_the_rules(
+    app: Path, serve: Serve, settings: dict[str, str], postgres: Postgres
+) -> None:
+    nowhere = f"http://127.0.0.1:{free_ports(1)[0]}"
+    apply = ("--timeout=1", "apply", app)
+    for options in (["--check"], []):
+        status, output = nun_db(*apply, *options, **settings, NUN_URL=nowhere)
+        assert (status, "has no data yet" in output) == (0, True)
+
+    append(app / "functions.py", USES_APP_DATA)
+    instances = [serve(**settings), serve(**settings), serve(**settings, NUN_WORKERS="2")]
+    first, second, with_worker = (instance.ready() for instance in instances)
+    logs = "".join(instance.log for instance in instances)
+    assert logs.count("created the database app") == logs.count("stored the first rules") == 1
+    assert len({instance.get("/accounts/keys").text for instance in instances}) == 1
+    ann = Visitor(first.port)
+    ann.sign_in()
+    assert user_at(ann, second) == user_at(ann, with_worker)
+    assert postgres.sql("SELECT count(*) FROM pg_stat_activity WHERE usename = 'nuntwist'") < [
+        (36,)
+    ]
+    first.wait_for("is neither shared with the other instances nor kept")
+
+    (port,) = re.findall(r"for other instances on 127.0.0.1:(\d+)", first.log)
+    with socket.create_connection(("127.0.0.1", int(port)), LIMIT) as client:
+        client.sendall(b"auth admin a-long-password\n")
+        assert b"valid auth" not in client.makefile("rb").read()
+
+    # Every process of an instance reports the loss of the accounts server.
+    with_worker.wait_for("worker 1 accepts clients")
+    postgres.sql("ALTER ROLE nuntwist NOLOGIN")
+    with_worker.accounts_server().kill()
+    lacks_accounts = {"not ready: the accounts server is not running\n"}
+    wait_until(
+        lambda: {with_worker.get("/readyz").text for _ in range(20)} == lacks_accounts, "503"
+    )
+    assert with_worker.get("/healthz").is_success
+    postgres.sql("ALTER ROLE nuntwist LOGIN")
+    wait_until(lambda: with_worker.get("/readyz").is_success, "the accounts server")
+
+    old_rules = (app / "rules.toml").read_text()
+    append(app / "rules.toml", "# release 2\n")
+    status, output = nun_db(*apply, **settings, NUN_URL=nowhere)
+    assert (status, "only a running instance can" in output) == (1, True)
+    assert nun_db("apply", app, **settings, NUN_URL=second.url) == (0, "Set the rules of app.\n")
+    with pytest.raises(Invalid, match="need S3 for files"):
+        second.admin.set_rules("app", old_rules + PHOTO_RULE)
+    for instance in instances:
+        instance.stop()
+        assert PASSWORD not in instance.log
+    (app / "rules.toml").write_text(old_rules)
+    old_release = serve(**settings).ready()
+    assert old_release.admin.get_rules("app").endswith("# release 2\n")
+    assert user_at(ann, old_release).startswith("account:")
+
+
+def test_an_instance_with_another_secret_does_not_touch_the_accounts(
+    app: Path, serve: Serve, settings: dict[str, str], postgres: Postgres
+) -> None:
+    rules = (app / "rules.toml").read_text()
+    (app / "rules.toml").write_text('[auth]\nanonymous = "600/hour"\n')
+    serve(**settings).ready().stop()
+    (app / "rules.toml").write_text(rules)
+    stranger = serve(**settings | {"NUN_CLUSTER_SECRET": "the-secret-of-somebody-else"})
+    assert stranger.process.wait(LIMIT) == 1
+    assert "has another secret than this node" in stranger.log
+    schema = f"nuntwist_accounts_{settings['NUN_SET_NAME']}"
+    assert postgres.sql(f"SELECT to_regnamespace('{schema}')") == [(None,)]
+
+
+def test_instances_that_cannot_reach_each_other_name_the_remedy(
+    app: Path, serve: Serve, settings: dict[str, str]
+) -> None:
+    (app / "rules.toml").write_text('[auth]\nanonymous = "600/hour"\n')
+    instances = []
+    for _ in range(2):
+        own, closed = (f"127.0.0.1:{port}" for port in free_ports(2))
+        instances.append(serve(**settings, NUN_TCP_ADDR=own, NUN_EXTERNAL_ADDR=closed))
+    remedy = "reaches PostgreSQL but not the primary instance"
+    wait_until(lambda: any(remedy in instance.log for instance in instances), "the remedy")
+    assert sorted(instance.get("/readyz").status_code for instance in instances) == [200, 503]
+
+
+@pytest.mark.skipif(WEED is None, reason="SeaweedFS is not installed")
+def test_an_application_moves_to_instances_and_back_and_its_users_stay_signed_in(
+    app: Path, serve: Serve, settings: dict[str, str], postgres: Postgres, tmp_path: Path
+) -> None:
+    append(app / "rules.toml", PHOTO_RULE)
+    single = serve(**SINGLE)
+    without_bucket = serve(**settings)
+    with Seaweed(tmp_path / "s3") as s3:
+        assert without_bucket.process.wait(LIMIT) == 1
+        assert "set NUN_FILES to the same s3://" in without_bucket.log
+        settings |= {
+            "NUN_FILES": f"s3://{BUCKET}/files",
+            "NUN_S3_API_URL": f"http://127.0.0.1:{s3.address[1]}",
+            "NUN_S3_KEY_ID": KEY_ID,
+            "NUN_S3_SECRET_KEY": SECRET,
+        }
+        ann = Visitor(single.ready().port)
+        ann.sign_in()
+        ann.photo(upload="sunrise")
+        user = user_at(ann, single)
+        assert nun_db("backup-app", tmp_path / "there", **single.variables)[0] == 0
+        single.stop()
+        on_old_volume = serve(Path(single.variables["NUN_DBS_DIR"]), **settings)
+        assert on_old_volume.process.wait(LIMIT) == 1
+        assert "has the data of a single node" in on_old_volume.log
+
+        # The first restore is killed between the keys and the accounts.
+        restore = ("restore-app", tmp_path / "there")
+        environment = clean_environment(**settings, PYTHONUNBUFFERED="1", TMPDIR=str(tmp_path))
+        with subprocess.Popen([*NUN_DB, *restore], env=environment, stdout=subprocess.PIPE) as run:
+            assert run.stdout.readline().startswith(b"restored 2 databases")
+            run.kill()
+        instance = serve(**settings).wait_for("is unfinished, so this instance waits")
+        status, output = nun_db("--timeout=1", "apply", app, **settings, NUN_URL=instance.url)
+        assert (status, "repeat nun-db restore-app" in output) == (1, True)
+        assert "listening" not in instance.log
+        status, output = nun_db(
+            *restore, **settings | {"NUN_CLUSTER_SECRET": "another-long-secret"}
+        )
+        assert (status, "has another secret" in output) == (1, True)
+        assert nun_db(*restore, **settings)[0] == 0
+        assert user_at(ann, instance.ready()) == user
+        assert "cannot be reached" not in instance.log
+        assert ann.photo() == "sunrise"
+        assert "Restore under an unused NUN_SET_NAME" in nun_db(*restore, **settings)[1]
+
+        follower = serve(**settings).ready()
+        assert user_at(ann, follower) == user
+        ann.photo(upload="sunset")
+        backup = ("backup-app", tmp_path / "back")
+        for wrong in ({"NUN_SET_NAME": "other"}, {"ACCOUNTS_POSTGRES_URL": f"{postgres.url}x"}):
+            status, output = nun_db(*backup, **follower.variables | wrong)
+            assert (status, "is incomplete" in output) == (1, True)
+        output = nun_db("restore-app", tmp_path / "back", **settings | {"NUN_SET_NAME": "other"})[1]
+        assert "the backup lacks accounts.zip" in output
+        assert nun_db(*backup, **follower.variables, NUN_URL="http://balancer.invalid")[0] == 0
+
+    volume = tmp_path / "new-volume"
+    volume.mkdir()
+    assert nun_db("restore-app", "-f", tmp_path / "back", **SINGLE, NUN_DBS_DIR=str(volume))[0] == 0
+    assert user_at(ann, serve(volume, **SINGLE).ready()) == user
+    assert ann.photo() == "sunset"
