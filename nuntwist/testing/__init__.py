@@ -403,7 +403,7 @@ class MemoryNode:
         delay."""
         self.clock.advance(0)
 
-    def run_threads(self, until: Callable[[], object] | None = None, timeout: float = 10.0) -> None:
+    def run_threads(self, until: Callable[[], object] | None = None, timeout: float = 60.0) -> None:
         """Wait for an application's HTTP routes and synchronous jobs, which run in real threads,
         and execute the calls that they make to the node. Simulated time does not advance.
 

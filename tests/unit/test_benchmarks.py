@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import math
 import random
 import socket
 import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -380,7 +383,13 @@ class TestCounted:
         unused: Any = None
         assert lag.measure(unused, unused, 1, 1) == [0.5, 0.0]
 
-    def test_each_write_is_paired_with_its_reply_and_its_event(self) -> None:
+    def test_each_write_is_paired_with_its_reply_and_its_event(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        # On a busy machine, the real 20 ms could pass before the first write.
+        readings = itertools.count(step=0.001)
+        monkeypatch.setattr(lag, "time", SimpleNamespace(monotonic=lambda: next(readings)))
+        monkeypatch.setattr(lag, "SILENCE", math.inf)
         writes = []
         writer, primary = socket.socketpair()
         watcher, secondary = socket.socketpair()

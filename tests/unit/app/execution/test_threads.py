@@ -13,11 +13,11 @@ from nuntwist import client
 from nuntwist.app import Database, JobDatabase, Refused
 from nuntwist.app.execution import executor
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start, states
-from tests.support.memory_nodes.threads import LIMIT, application_threads
+from tests.support.memory_nodes.threads import LIMIT, Gate
 from tests.support.memory_nodes.threads import gate as gate
 
 
-def test_a_blocked_job_does_not_delay_clients_or_other_jobs(gate: threading.Event) -> None:
+def test_a_blocked_job_does_not_delay_clients_or_other_jobs(gate: Gate) -> None:
     app = new_app()
 
     @app.job
@@ -77,7 +77,7 @@ def test_refused_fails_a_job_without_retries() -> None:
     assert node.node.counters.jobs_failed == 1
 
 
-def test_a_thread_that_outlives_its_timeout_gets_closed(gate: threading.Event) -> None:
+def test_a_thread_that_outlives_its_timeout_gets_closed(gate: Gate) -> None:
     app = new_app()
     errors: list[Exception] = []
 
@@ -91,7 +91,7 @@ def test_a_thread_that_outlives_its_timeout_gets_closed(gate: threading.Event) -
 
     node = start(app)
     schedule(node, "late")
-    (thread,) = application_threads("job")
+    (thread,) = gate.threads("job")
     node.clock.advance(1.1)
     assert jobs(node)[0]["error"] == "TimeoutError: the job ran for over 1 s"
     gate.set()
@@ -101,7 +101,7 @@ def test_a_thread_that_outlives_its_timeout_gets_closed(gate: threading.Event) -
 
 
 def test_a_function_with_too_many_abandoned_threads_waits_and_others_run(
-    gate: threading.Event, monkeypatch: pytest.MonkeyPatch
+    gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(executor, "MAX_ABANDONED", 2)
     app = new_app()
@@ -119,7 +119,7 @@ def test_a_function_with_too_many_abandoned_threads_waits_and_others_run(
     with capturedLogs() as events:
         node.clock.advance(100)
     assert sum("is not started again" in formatEvent(event) for event in events) == 1
-    hanging = application_threads("job")
+    hanging = gate.threads("job")
     assert len(hanging) == node.node.counters.threads_abandoned == 2
     schedule(node, "other")
     node.run_threads()
@@ -164,7 +164,7 @@ def test_asyncio_works_in_a_plain_job_and_an_async_job_names_the_remedy() -> Non
 
 
 def test_an_abandoned_thread_of_an_application_process_keeps_its_slot(
-    gate: threading.Event, monkeypatch: pytest.MonkeyPatch
+    gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(executor.Executor, "is_in_node", False)
     app = new_app()
@@ -177,6 +177,6 @@ def test_an_abandoned_thread_of_an_application_process_keeps_its_slot(
     schedule(node, "convert")
     node.clock.advance(1.1)
     node.clock.advance(2.1)
-    assert len(application_threads("job")) == 1
+    assert len(gate.threads("job")) == 1
     gate.set()
     node.run_threads(until=lambda: states(node) == [])

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import json
-import threading
 from typing import Any
 
 import pytest
@@ -23,7 +22,7 @@ from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.testing import Connection, MemoryNode
 from tests.support.memory_nodes.jobs import ask, new_app, schedule
 from tests.support.memory_nodes.routes import Client, start
-from tests.support.memory_nodes.threads import LIMIT, application_threads
+from tests.support.memory_nodes.threads import LIMIT, Gate
 from tests.support.memory_nodes.threads import gate as gate
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -147,21 +146,21 @@ def test_a_path_with_a_dot_segment_does_not_reach_a_route(rest: str, status: int
     assert Client(start(app), f"GET /files/{rest}").wait()[0] == status
 
 
-def test_the_driver_of_a_request_is_freed_without_garbage_collection() -> None:
+def test_the_driver_of_a_request_is_freed_without_garbage_collection(gate: Gate) -> None:
     app = new_app()
     app.route("/hook")(lambda db, request: Response(json=db.increment("n")))
     node = start(app)
 
-    def count_drivers() -> int:
-        return sum(type(found) is LocalDriver for found in gc.get_objects())
+    def drivers() -> set[LocalDriver]:
+        return {found for found in gc.get_objects() if type(found) is LocalDriver}
 
     gc.disable()
     try:
-        before = count_drivers()
+        before = drivers()
         assert Client(node, "GET /hook").wait()[0] == 200
-        for thread in application_threads("route"):
+        for thread in gate.threads("route"):
             thread.join(LIMIT)
-        assert count_drivers() == before
+        assert drivers() == before
     finally:
         gc.enable()
 
@@ -204,7 +203,7 @@ def test_the_writes_of_a_route_count_towards_the_growth_of_its_client() -> None:
     assert statuses == [200, 429, 200]
 
 
-def blocking_app(gate: threading.Event, **options: Any) -> App:
+def blocking_app(gate: Gate, **options: Any) -> App:
     app = new_app()
 
     @app.route("/slow", **options)
@@ -218,7 +217,7 @@ def blocking_app(gate: threading.Event, **options: Any) -> App:
 
 
 def test_a_flood_from_one_address_leaves_threads_for_others_and_for_jobs(
-    gate: threading.Event, monkeypatch: pytest.MonkeyPatch
+    gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runner, "MAX_WAITING", 100)
     app = blocking_app(gate, timeout=60)
@@ -229,7 +228,7 @@ def test_a_flood_from_one_address_leaves_threads_for_others_and_for_jobs(
 
     node = start(app)
     flood = [Client(node, "GET /slow") for _ in range(8 + runner.MAX_WAITING + 1)]
-    assert len(application_threads("route")) == 8
+    assert len(gate.threads("route")) == 8
     assert [request.status for request in flood[-2:]] == [None, 429]
     assert Client(node, "GET /quick", address=2).wait()[0] == 200
     for address in range(2, 20):
@@ -245,7 +244,7 @@ def test_a_flood_from_one_address_leaves_threads_for_others_and_for_jobs(
 
 
 def test_an_office_may_open_a_page_that_requests_a_route_several_times(
-    gate: threading.Event,
+    gate: Gate,
 ) -> None:
     node = start(blocking_app(gate))
     for _ in range(2):
@@ -256,16 +255,16 @@ def test_an_office_may_open_a_page_that_requests_a_route_several_times(
         assert {request.status for request in requests} == {200}
 
 
-def test_a_request_waits_for_a_thread_for_half_a_minute(gate: threading.Event) -> None:
+def test_a_request_waits_for_a_thread_for_half_a_minute(gate: Gate) -> None:
     node = start(blocking_app(gate, timeout=60))
     requests = [Client(node, "GET /slow") for _ in range(10)]
     node.clock.advance(29)
     gate.set()
-    assert requests[-1].wait()[0] == 200
+    assert {request.wait()[0] for request in requests} == {200}
 
 
 def test_a_route_with_too_many_blocked_threads_holds_up_no_other_route(
-    gate: threading.Event, monkeypatch: pytest.MonkeyPatch
+    gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nuntwist.app.execution.executor.MAX_ABANDONED", 1)
     node = start(blocking_app(gate, timeout=1))
@@ -275,7 +274,7 @@ def test_a_route_with_too_many_blocked_threads_holds_up_no_other_route(
     assert Client(node, "GET /quick").wait()[0] == 200
 
 
-def test_a_request_whose_client_has_left_runs_only_if_it_has_started(gate: threading.Event) -> None:
+def test_a_request_whose_client_has_left_runs_only_if_it_has_started(gate: Gate) -> None:
     node = start(blocking_app(gate))
     for request in [Client(node, "GET /slow") for _ in range(12)]:
         request.close()
@@ -285,21 +284,21 @@ def test_a_request_whose_client_has_left_runs_only_if_it_has_started(gate: threa
 
 
 def test_timed_out_routes_cannot_write_or_pile_up_threads(
-    gate: threading.Event,
+    gate: Gate,
 ) -> None:
     node = start(blocking_app(gate, timeout=1))
     requests = [Client(node, "GET /slow") for _ in range(30)]
     node.clock.advance(runner.WAIT_SECONDS + 1)
     statuses = [request.status for request in requests]
     assert set(statuses) == {504, 503}
-    assert statuses.count(504) == len(application_threads("route")) == 16
+    assert statuses.count(504) == len(gate.threads("route")) == 16
     other = Client(node, "GET /slow", address=2)
     gate.set()
     assert other.wait()[0] == 200
     assert ask(node, "get", key="done")["value"] == 1
 
 
-def test_an_address_is_served_again_when_its_late_routes_return(gate: threading.Event) -> None:
+def test_an_address_is_served_again_when_its_late_routes_return(gate: Gate) -> None:
     app = new_app()
     app.route("/slow", timeout=1)(lambda db, request: Response(json=gate.wait(LIMIT)))
     node = start(app)
@@ -307,12 +306,12 @@ def test_an_address_is_served_again_when_its_late_routes_return(gate: threading.
         Client(node, "GET /slow")
     node.clock.advance(9)
     waiting = Client(node, "GET /slow")
-    assert len(application_threads("route")) == 16
+    assert len(gate.threads("route")) == 16
     gate.set()
     assert waiting.wait()[0] == 200
 
 
-def test_a_stop_lets_admitted_requests_finish_for_a_while(gate: threading.Event) -> None:
+def test_a_stop_lets_admitted_requests_finish_for_a_while(gate: Gate) -> None:
     node = start(blocking_app(gate))
     slow = Client(node, "GET /slow")
     quick = Client(node, "GET /quick")
@@ -323,7 +322,7 @@ def test_a_stop_lets_admitted_requests_finish_for_a_while(gate: threading.Event)
     assert (slow.status, finished.called) == (503, True)
 
 
-def test_the_calls_errors_and_time_of_a_route_are_counted(gate: threading.Event) -> None:
+def test_the_calls_errors_and_time_of_a_route_are_counted(gate: Gate) -> None:
     app = new_app()
 
     @app.route("/slow", timeout=3)

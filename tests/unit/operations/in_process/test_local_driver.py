@@ -19,9 +19,9 @@ from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.busy_node import page_at
 from tests.support.memory_nodes.rules import token_of
 from tests.support.memory_nodes.signed_tokens import SECRET
+from tests.support.memory_nodes.threads import LIMIT
 
 T = TypeVar("T")
-LIMIT = 30
 LARGE = "x" * 8_900
 RULES = 'auth.growth = "10000/day"\n[keys."open/{id}"]\nread = "anyone"\nwrite = "anyone"'
 
