@@ -48,6 +48,7 @@ from benchmarks.web_pages import (
     range_reads,
     rules,
     small_machine,
+    visitor,
 )
 from tests.support.processes.launcher import pin
 
@@ -83,6 +84,7 @@ def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
         ("Delay on engines", {"engines"}, engines.run),
         ("Large audiences", {"crowd"}, crowd.run),
         ("An audience on workers", {"audience"}, audience.run),
+        ("A signed-in visitor", {"visitor"}, visitor.run),
         ("Query functions", {"functions"}, query_functions.run),
         ("Paging", {"paging"}, paging.run),
         ("Small range reads", {"ranges"}, range_reads.run),

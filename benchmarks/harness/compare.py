@@ -12,7 +12,7 @@ from benchmarks import run_k6
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row
 from benchmarks.single_node import growth, jobs, processor, throughput
-from benchmarks.web_pages import crowd, delivery, small_machine
+from benchmarks.web_pages import crowd, delivery, small_machine, visitor
 
 
 class UnknownRevision(Exception):
@@ -60,6 +60,8 @@ def run(bench: Bench, earlier: Path, name: str, groups: set[str]) -> Iterator[Ro
         yield from delivery.run(bench, earlier)
     if "small" in groups:
         yield from small_machine.run(bench, earlier)
+    if "visitor" in groups:
+        yield from visitor.run(bench, earlier)
     if "jobs" in groups:
         yield from jobs.run(bench, earlier)
     if "growth" in groups:

@@ -19,9 +19,10 @@ import socket
 import subprocess
 import sys
 import time
+import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from benchmarks.harness.wire import Dialect, NunTcp, NunWebSocket, Redis, frame, resp
 from tests.support.processes.launcher import NODE_ARGUMENTS, Launcher, clean_environment, twistd
@@ -287,6 +288,42 @@ class Node(Process):
                 _expect(receive_lines(connection, len(texts)), b"\x81\x04ok \n" * len(texts))
             connections += opened
         return connections
+
+
+class ServedApplication(Node):
+    """``nun-db serve`` with accounts, on all cores. The application is in its directory."""
+
+    def __init__(self, directory: Path, tree: Path, variables: Mapping[str, str]) -> None:
+        super().__init__(directory, None, tree, variables=variables)
+        self.cores = set(range(os.cpu_count() or 1))
+
+    def command(self) -> Sequence[str]:
+        return [sys.executable, "-m", "nuntwist.cli", "serve", f"--bind={HOST}"]
+
+    def environment(self) -> dict[str, str]:
+        return {
+            "ACCOUNTS_ORIGIN": self.http_url,
+            "ACCOUNTS_MAIL": f"smtp://{HOST}:1",
+            **super().environment(),
+            "PORT": str(self._http),
+            "NUN_HTTP_ADDR": "",
+        }
+
+    def responds(self) -> bool:
+        """Return True once the node and its accounts server are ready."""
+        for path in ("/readyz", "/accounts/keys"):
+            urllib.request.urlopen(self.http_url + path, timeout=PATIENCE).close()
+        return True
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[Self]:
+        """Start the server, and remove it with its children at the end of the block."""
+        try:
+            self.start()
+            yield self
+        finally:
+            self.stop()
+            self.remove()
 
 
 class RedisServer(Process):

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import re
 import statistics
 import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -24,7 +23,13 @@ import psutil
 
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
-from benchmarks.harness.servers import HOST, PASSWORD, PATIENCE, USER, Node, ServerError
+from benchmarks.harness.servers import (
+    PASSWORD,
+    PATIENCE,
+    USER,
+    ServedApplication,
+    ServerError,
+)
 from tests.support.inputs import attacks
 from tests.support.inputs.attacks import HONEST, HOSTILE, Caller
 from tests.support.processes.launcher import clean_environment
@@ -90,19 +95,8 @@ MACHINES = (
 LARGER_MACHINE = Machine(2048, 1_500_000, 7_000)
 
 
-class _Server(Node):
-    """``nun-db serve``, which finds the application in its working directory."""
-
-    def command(self) -> Sequence[str]:
-        return [sys.executable, "-m", "nuntwist.cli", "serve", f"--bind={HOST}"]
-
-    def environment(self) -> dict[str, str]:
-        return super().environment() | {
-            "PORT": str(self.http_address[1]),
-            "NUN_HTTP_ADDR": "",
-            "ACCOUNTS_ORIGIN": f"http://{HOST}:{self.http_address[1]}",
-            "ACCOUNTS_MAIL": f"smtp://{HOST}:1",
-        }
+class _Server(ServedApplication):
+    """The application whose memory is measured."""
 
     def responds(self) -> bool:
         """Return True once a visitor can log in, and the sign-in page is served."""
@@ -207,20 +201,15 @@ def run_larger(bench: Bench) -> Iterator[Row]:
     yield _peak(bench, LARGER_MACHINE)
 
 
-@contextlib.contextmanager
-def _serving(bench: Bench, tree: Path, **variables: str) -> Iterator[_Server]:
-    server = _Server(bench.fresh_directory(), None, tree, variables=variables)
-    server.cores = set(range(os.cpu_count() or 1))
+def _serving(
+    bench: Bench, tree: Path, **variables: str
+) -> contextlib.AbstractContextManager[_Server]:
+    server = _Server(bench.fresh_directory(), tree, variables)
     (server.directory / "public").mkdir(parents=True)
     (server.directory / "public/index.html").write_text("Cards")
     (server.directory / "rules.toml").write_text(RULES)
     (server.directory / "functions.py").write_text(FUNCTIONS)
-    try:
-        server.start()
-        yield server
-    finally:
-        server.stop()
-        server.remove()
+    return server.running()
 
 
 def _measure(bench: Bench, tree: Path) -> dict[str, Side]:
