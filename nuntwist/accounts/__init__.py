@@ -8,10 +8,12 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``config``     reads the environment; ``settings`` derives Django's settings from it
 - ``database``   migrates SQLite or PostgreSQL, and has the locks that work on both
 - ``postgresql`` connects to the schema that several servers share; ``transfer`` backs it up
+- ``sqlite_pool`` keeps connections to SQLite open between requests
 - ``urls``       the routes, with the few pages of django-allauth that are served
 - ``models``     the user ids that belong to accounts
 - ``guests``     the cookie with a guest's id, and its transfer to an account
 - ``views``      tokens, the public key, and the deletion of an account
+- ``current_account`` checks the session of a request for a token
 - ``codes``      sign-in with a mailed code
 - ``sign_in``    sign-in with GitHub and Google; ``providers`` reads their users' e-mail addresses
 - ``profiles``   the name and the picture from such a provider

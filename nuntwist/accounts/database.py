@@ -136,7 +136,7 @@ def storable(value: Any) -> Any:
 def release_connection() -> None:
     """Return this thread's connection to the pool. Call this before any wait that is not for the
     database. The next query takes a connection again."""
-    if _schema is not None and not connection.in_atomic_block:
+    if not connection.in_atomic_block:
         connection.close()
 
 
@@ -149,7 +149,7 @@ def replace_broken_connections() -> None:
 
 
 def close_pool() -> None:
-    """Stop the threads of the pool, which would otherwise delay the exit of a command."""
-    if _schema is not None:
-        wrapper: Any = connection
-        wrapper.close_pool()
+    """Close the pool before the process exits. SQLite then leaves a single file, and the threads of
+    PostgreSQL's pool do not delay the exit."""
+    wrapper: Any = connection
+    wrapper.close_pool()

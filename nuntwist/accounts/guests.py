@@ -36,12 +36,16 @@ def new_id() -> str:
     return secrets.token_hex(12)
 
 
-def guest_of(request: HttpRequest) -> str | None:
+def guest_of(request: HttpRequest, account_id: str | None = None) -> str | None:
     """Return the guest id from the browser's cookies; None if there is none, or if an account has
-    already claimed that id."""
+    already claimed that id.
+
+    :param account_id: the id of the signed-in account, which is known to be claimed.
+    """
     for signed in reversed(_signed_ids(request)):
         if guest := _verified(signed, settings.SESSION_COOKIE_AGE):
-            return None if Identity.objects.filter(id=guest).exists() else guest
+            is_claimed = guest == account_id or Identity.objects.filter(id=guest).exists()
+            return None if is_claimed else guest
     return None
 
 

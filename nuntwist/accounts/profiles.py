@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import re
-
-from allauth.socialaccount.models import SocialAccount
-from django.contrib.auth.models import User
+from collections.abc import Mapping
 
 # With these limits, both values and an e-mail address fit into the 2 KiB that a node allows for
 # claims, even if JSON escapes every character of the name.
@@ -15,10 +13,8 @@ _HTTPS_URL = re.compile(r"https://[\w.~:/?#@!$&*+,;=%-]+", re.ASCII)
 _UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 
 
-def profile_of(account: User) -> dict[str, str]:
-    """Return the claims ``name`` and ``picture``, as far as a provider has given valid ones."""
-    rows = SocialAccount.objects.filter(user=account)
-    reported = rows.values_list("extra_data", flat=True).first() or {}
+def profile_of(reported: Mapping[str, object]) -> dict[str, str]:
+    """Return the claims ``name`` and ``picture``, as far as a provider has reported valid ones."""
     profile = {}
     name = reported.get("name") or reported.get("login")
     if isinstance(name, str) and (cleaned := _UNPRINTABLE.sub(" ", name).strip()):

@@ -47,6 +47,8 @@ def serve(on_ready: Callable[[], None], listener: socket.socket | None = None) -
         threading.Thread(target=_check_pool_forever, daemon=True).start()
     on_ready()
     server.run()
+    if settings.SCHEMA is None:
+        database.close_pool()
 
 
 def _clean_forever() -> None:

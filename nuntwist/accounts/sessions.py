@@ -4,6 +4,7 @@ users."""
 from __future__ import annotations
 
 from datetime import timedelta
+from typing import Any
 
 from allauth.usersessions.models import UserSession
 from django.conf import settings
@@ -12,6 +13,7 @@ from django.contrib.auth.models import User
 from django.contrib.auth.signals import user_logged_in
 from django.contrib.sessions.backends import db
 from django.contrib.sessions.models import Session
+from django.db import connection
 from django.dispatch import receiver
 from django.utils import timezone
 
@@ -24,6 +26,9 @@ MAX_SESSIONS = 50
 BATCH_ROWS = 200
 """The maximum number of rows that one cleanup transaction deletes. Small transactions let sign-ins
 acquire the write lock in between."""
+_VALID_SESSION = (
+    "SELECT session_data FROM django_session WHERE session_key = %s AND expire_date > %s"
+)
 
 
 class SessionStore(db.SessionStore):
@@ -35,6 +40,15 @@ class SessionStore(db.SessionStore):
     def __init__(self, session_key: str | None = None) -> None:
         # A cookie can hold any character, and PostgreSQL refuses a query with NUL in it.
         super().__init__(session_key if session_key and session_key.isalnum() else None)
+
+    def load(self) -> dict[str, Any]:
+        """Read the session without the ORM, which would take a fifth of the time for a token."""
+        now = connection.ops.adapt_datetimefield_value(timezone.now())
+        with connection.cursor() as cursor:
+            cursor.execute(_VALID_SESSION, [self.session_key, now])
+            row = cursor.fetchone()
+        # Django's own method also discards the key of a session that has ended.
+        return super().load() if row is None else self.decode(row[0])
 
     def get_session_cookie_age(self) -> int:
         """Return the lifetime of the session's cookie and database row, in seconds."""

@@ -8,6 +8,16 @@ from django.core.mail.utils import DNS_NAME
 
 from nuntwist.accounts import config
 
+_PRAGMAS = (
+    "PRAGMA journal_mode=WAL",
+    # A container with a read-only root has no directory for temporary files.
+    "PRAGMA temp_store=MEMORY",
+    # Connections stay open, so limit the cache of each to 64 KiB, and let the write-ahead log
+    # shrink to 4 MiB after a large transaction.
+    "PRAGMA cache_size=-64",
+    "PRAGMA journal_size_limit=4194304",
+)
+
 CONFIG = config.read(environ)
 if isinstance(CONFIG.store, config.PostgresLocation):
     from nuntwist.accounts.postgresql import AccountsSchema, SessionLocks
@@ -23,12 +33,11 @@ else:
     SECRET_KEY = config.open_data(CONFIG.store)
     DATABASES = {
         "default": {
-            "ENGINE": "django.db.backends.sqlite3",
+            "ENGINE": "nuntwist.accounts.sqlite_pool",
             "NAME": CONFIG.store / config.SQLITE_FILE,
             "OPTIONS": {
                 "transaction_mode": "IMMEDIATE",
-                # A container with a read-only root has no directory for temporary files.
-                "init_command": "PRAGMA journal_mode=WAL; PRAGMA temp_store=MEMORY",
+                "init_command": ";".join(_PRAGMAS),
                 # On a busy machine, a burst of sign-ins can wait for the lock beyond the default.
                 "timeout": 20,
             },

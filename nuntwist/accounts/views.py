@@ -16,9 +16,9 @@ from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_POST, require_safe
 
 from nuntwist.accounts import database, guards
+from nuntwist.accounts.current_account import SignedInAccount, account_of
 from nuntwist.accounts.guests import View, guest_of, new_id, remember_guest
 from nuntwist.accounts.models import Identity
-from nuntwist.accounts.profiles import profile_of
 from nuntwist.accounts.proxies import PROXY_ADVICE
 
 PROVIDER = "account"
@@ -53,12 +53,12 @@ def _for_own_pages(view: View) -> View:
     return csrf_exempt(never_cache(require_POST(checked)))
 
 
-def _grant(subject: str, account: User | None = None) -> dict[str, object]:
+def _grant(subject: str, account: SignedInAccount | None = None) -> dict[str, object]:
     """Sign a token for a user, and return it with the user's details as the body of a token
     response. The user is a guest if ``account`` is None."""
     is_guest = account is None
-    email = None if account is None else account.email.lower()
-    profile = {} if account is None else profile_of(account)
+    email = None if account is None else account.email
+    profile = {} if account is None else account.profile
     claims = {
         "iss": f"{settings.CONFIG.origin}/accounts",
         "aud": settings.CONFIG.database,
@@ -80,13 +80,11 @@ def _grant(subject: str, account: User | None = None) -> dict[str, object]:
     }
 
 
-def _account_of(request: HttpRequest) -> User | None:
-    return request.user if isinstance(request.user, User) else None
-
-
-def _id_of(account: User) -> str:
-    subject: str = Identity.objects.get(user=account).id
-    return subject
+def _token_response(body: dict[str, object]) -> HttpResponse:
+    response = JsonResponse(body)
+    # Waitress keeps the connection open only after a response that states its length.
+    response["Content-Length"] = len(response.content)
+    return response
 
 
 @require_safe
@@ -103,15 +101,15 @@ def token(request: HttpRequest) -> HttpResponse:
     If the browser was a guest with a different id before it signed in, the field ``previous`` has a
     token for that guest, so that the page can still send the guest's pending writes.
     """
-    guest = guest_of(request)
-    if account := _account_of(request):
+    if account := account_of(request):
+        guest = guest_of(request, account.id)
         previous = guest and _grant(guest)
-        grant = _grant(_id_of(account), account)
-        return JsonResponse(grant | {"previous": previous})
+        return _token_response(_grant(account.id, account) | {"previous": previous})
+    guest = guest_of(request)
     if guest is None:
         guards.count(request, guards.GUESTS)
         guest = new_id()
-    response = JsonResponse(_grant(guest))
+    response = _token_response(_grant(guest))
     remember_guest(request, response, guest)
     return response
 
@@ -123,8 +121,8 @@ def delete(request: HttpRequest) -> HttpResponse:
     # Import late, because the library takes 4 MiB, and most servers seldom need it.
     import requests
 
-    account = _account_of(request)
-    subject = _id_of(account) if account else guest_of(request)
+    account = account_of(request)
+    subject = account.id if account else guest_of(request)
     # Check that the page means the user in the cookie. A tab may still show the previous user after
     # another tab has signed in as someone else.
     if subject is None or request.POST.get("user") != f"{PROVIDER}:{subject}":
@@ -146,5 +144,5 @@ def delete(request: HttpRequest) -> HttpResponse:
         Identity.objects.get_or_create(id=subject)
         logout(request)
         if account:
-            account.delete()
+            User.objects.filter(identity=subject).delete()
     return JsonResponse({})

@@ -1,0 +1,59 @@
+"""Finds the signed-in account of a request for a token, with one query after that for the session.
+
+It makes the checks of Django's ``get_user``, and caches nothing. The ORM would take much longer to
+build the query than the database takes to run it.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple
+
+from django.conf import settings
+from django.contrib.auth import BACKEND_SESSION_KEY, HASH_SESSION_KEY, SESSION_KEY
+from django.contrib.auth.models import User
+from django.db import connection
+from django.http import HttpRequest
+from django.utils.crypto import constant_time_compare
+
+from nuntwist.accounts.profiles import profile_of
+
+_ACTIVE_ACCOUNT = """
+SELECT identity.id, auth_user.email, auth_user.password, CAST(provider.extra_data AS text)
+FROM auth_user
+JOIN accounts_identity AS identity ON identity.user_id = auth_user.id
+LEFT JOIN socialaccount_socialaccount AS provider ON provider.user_id = auth_user.id
+WHERE auth_user.id = %s AND auth_user.is_active
+ORDER BY provider.id LIMIT 1
+"""
+
+
+class SignedInAccount(NamedTuple):
+    """What a token says about an account.
+
+    :ivar id: the user id, without its prefix.
+    :ivar profile: the name and the picture from a provider.
+    """
+
+    id: str
+    email: str
+    profile: dict[str, str]
+
+
+def account_of(request: HttpRequest) -> SignedInAccount | None:
+    """Return the account of a request; None if its session has ended, the user is deleted or
+    inactive, or the password has changed since the sign-in."""
+    session = request.session
+    if session.get(BACKEND_SESSION_KEY) not in settings.AUTHENTICATION_BACKENDS:
+        return None
+    with connection.cursor() as cursor:
+        cursor.execute(_ACTIVE_ACCOUNT, [session.get(SESSION_KEY)])
+        row = cursor.fetchone()
+    if row is None:
+        return None
+    account_id, email, password, reported = row
+    current_hash = User(password=password).get_session_auth_hash()
+    if not constant_time_compare(session.get(HASH_SESSION_KEY, ""), current_hash):
+        session.flush()
+        return None
+    return SignedInAccount(account_id, email.lower(), profile_of(json.loads(reported or "{}")))
