@@ -3,19 +3,26 @@
 The accounts server has few connections, and trusts ``X-Forwarded-For`` from any sender. So a
 request is forwarded only when it is complete, with the client address that the node has determined,
 and its response is read at once, however slowly the client reads.
+
+Connections are reused. A request is never sent twice, because the server may have acted on it.
 """
 
 from __future__ import annotations
 
-import re
-from typing import Any, Final
-from urllib.parse import urlsplit
+import string
+from typing import Any, Final, NoReturn
+from urllib.parse import quote_from_bytes, urlsplit
 
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.endpoints import HostnameEndpoint, connectProtocol
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
+from twisted.web.client import HTTPConnectionPool, ProxyAgent, ResponseDone
+from twisted.web.http import PotentialDataLoss
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import IBodyProducer, IResponse
 from twisted.web.server import NOT_DONE_YET
+from zope.interface import implementer
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
@@ -33,6 +40,8 @@ MAX_WAITING: Final = 2_000
 """Enough for a hall whose pages all ask for a token at the same moment."""
 TIMEOUT_SECONDS: Final = 60
 """How long a request may wait for a connection, and then for its response."""
+IDLE_SECONDS: Final = 2
+"""How long an unused connection stays open. The server must never be the first to close it."""
 _REQUEST_HEADERS: Final = (
     b"accept",
     b"accept-language",
@@ -44,9 +53,8 @@ _REQUEST_HEADERS: Final = (
     b"x-csrftoken",
 )
 """The only headers of a client that are forwarded."""
-_SET_BY_NODE: Final = (b"connection", b"date", b"server")
-_STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] ([2-5][0-9][0-9])\b")
-_Response = tuple[int, list[tuple[bytes, bytes]], bytes]
+_SET_BY_NODE: Final = (b"Date", b"Server")
+_Response = tuple[IResponse, bytes]
 
 
 class AccountsProxy:
@@ -56,7 +64,11 @@ class AccountsProxy:
     """
 
     def __init__(self, endpoint: Any, clock: Any) -> None:
-        self._endpoint = endpoint
+        pool = HTTPConnectionPool(clock)
+        pool.maxPersistentPerHost = MAX_CONNECTIONS
+        pool.cachedConnectionTimeout = IDLE_SECONDS
+        pool.retryAutomatically = False
+        self._agent = ProxyAgent(endpoint, clock, pool)
         self._clock = clock
         self._limiter = FairLimiter(MAX_CONNECTIONS, MAX_WAITING, (TIMEOUT_SECONDS, clock))
 
@@ -69,17 +81,24 @@ class AccountsProxy:
 
     async def _forward(self, request: HttpRequest, peer: str) -> None:
         policy = request.channel.site.policy
-        message = _encode_request(request, peer)
-        is_head = request.method == b"HEAD"
+        # Twisted's server accepts some bytes in a URL that its client refuses to send.
+        target = quote_from_bytes(request.target, string.punctuation).encode()
+        headers = _forwarded_headers(request, peer)
+        assert request.content is not None
+        body = request.content.read()
 
         def report(failure: Failure) -> None:
             policy.report("accounts_failed", peer, type(failure.value).__name__)
 
         def start() -> Deferred[_Response | None]:
-            exchange = Deferred.fromCoroutine(self._exchange(message))
-            exchange.addTimeout(TIMEOUT_SECONDS, self._clock)
+            producer = _RequestBody(body) if body else None
+            sent: Deferred[IResponse] = self._agent.request(
+                request.method, target, headers, producer
+            )
+            exchange = sent.addCallback(_read_body)
+            exchange.addTimeout(TIMEOUT_SECONDS, self._clock, _raise_timeout)
             # A server that hangs is reported even if the client has given up.
-            return exchange.addCallback(_parse_response, is_head).addErrback(report)
+            return exchange.addErrback(report)
 
         try:
             response = await self._limiter.run(address_of(peer), start)
@@ -93,13 +112,7 @@ class AccountsProxy:
         if response is None:
             _send_error(request, 502)
         else:
-            _send(request, response)
-
-    async def _exchange(self, message: bytes) -> bytes:
-        reader = _ResponseReader()
-        await connectProtocol(self._endpoint, reader)
-        reader.transport.write(message)
-        return await reader.response
+            _send(request, *response)
 
 
 def accounts_proxy(config: NodeConfig, reactor: Any, clock: Any) -> AccountsProxy | None:
@@ -110,67 +123,89 @@ def accounts_proxy(config: NodeConfig, reactor: Any, clock: Any) -> AccountsProx
     return AccountsProxy(HostnameEndpoint(reactor, url.hostname or "", url.port or 80), clock)
 
 
-class InvalidResponse(Exception):
-    """The response of the accounts server is malformed, incomplete or too large."""
+class ResponseTooLarge(Exception):
+    """The body of a response exceeds ``MAX_RESPONSE``."""
 
 
-class _ResponseReader(Protocol):
-    """Collects all data until the server closes the connection."""
+@implementer(IBodyProducer)
+class _RequestBody:
+    """Writes a short body at once. Twisted's ``FileBodyProducer`` would use the global reactor."""
+
+    def __init__(self, body: bytes) -> None:
+        self.length = len(body)
+        self._body = body
+
+    def startProducing(self, consumer: Any) -> Deferred[None]:
+        consumer.write(self._body)
+        return succeed(None)
+
+    def pauseProducing(self) -> None:
+        """Do nothing, because the whole body is written already."""
+
+    resumeProducing = pauseProducing
+    stopProducing = pauseProducing
+
+
+class _BodyReader(Protocol):
+    """Collects a body. Twisted's ``readBody`` has no limit, and leaves the connection open when it
+    is cancelled."""
 
     transport: Any
 
     def __init__(self) -> None:
-        self.response: Deferred[bytes] = Deferred(lambda _: self.transport.abortConnection())
+        self.body: Deferred[bytes] = Deferred(lambda _: self.transport.loseConnection())
         self._data = b""
 
     def dataReceived(self, data: bytes) -> None:
         self._data += data
-        if len(self._data) > MAX_RESPONSE:
-            self.transport.abortConnection()
+        if len(self._data) > MAX_RESPONSE and not self.body.called:
+            self.transport.loseConnection()
+            self.body.errback(ResponseTooLarge())
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if not self.response.called:
-            self.response.callback(self._data)
+        if self.body.called:
+            return
+        if isinstance(reason.value, ResponseDone | PotentialDataLoss):
+            self.body.callback(self._data)
+        else:
+            self.body.errback(reason)
 
 
-def _encode_request(request: HttpRequest, peer: str) -> bytes:
-    assert request.content is not None
-    body = request.content.read()
-    # With HTTP/1.0, the server uses no chunks, and closes the connection after its response.
-    lines = [
-        b"%b %b HTTP/1.0" % (request.method, request.target),
-        b"content-length: %d" % len(body),
-        b"x-forwarded-for: " + peer.encode(),
-        b"x-forwarded-proto: " + public_scheme(request),
-    ]
-    if host := public_host(request):
-        lines.append(b"host: " + host)
+def _read_body(response: IResponse) -> Deferred[_Response]:
+    reader = _BodyReader()
+    response.deliverBody(reader)
+    return reader.body.addCallback(lambda body: (response, body))
+
+
+def _raise_timeout(_outcome: object, _seconds: float) -> NoReturn:
+    # The agent reports a cancelled request as a lost connection, which would mislead the operator.
+    raise TimeoutError
+
+
+def _forwarded_headers(request: HttpRequest, peer: str) -> Headers:
+    headers = {
+        b"host": [public_host(request)],
+        b"x-forwarded-for": [peer.encode()],
+        b"x-forwarded-proto": [public_scheme(request)],
+    }
     for name in _REQUEST_HEADERS:
         if values := request.requestHeaders.getRawHeaders(name):
             separator = b"; " if name == b"cookie" else b", "
-            lines.append(name + b": " + separator.join(values))
-    return b"\r\n".join([*lines, b"", body])
+            headers[name] = [separator.join(values)]
+    if request.method == b"HEAD":
+        # Waitress sends a body even for HEAD, which the next request would take for its response.
+        headers[b"connection"] = [b"close"]
+    return Headers(headers)
 
 
-def _parse_response(data: bytes, is_head: bool) -> _Response:
-    head, separator, body = data.partition(b"\r\n\r\n")
-    status = _STATUS_LINE.match(head)
-    if status is None or not separator or len(data) > MAX_RESPONSE:
-        raise InvalidResponse
-    fields = (line.partition(b":") for line in head.split(b"\r\n")[1:])
-    headers = [(name.lower(), value.strip()) for name, _, value in fields]
-    if not is_head and int(dict(headers).get(b"content-length", len(body))) != len(body):
-        raise InvalidResponse
-    return int(status[1]), headers, body
-
-
-def _send(request: HttpRequest, response: _Response) -> None:
-    status, headers, body = response
-    request.setResponseCode(status)
-    for name, value in headers:
+def _send(request: HttpRequest, response: IResponse, body: bytes) -> None:
+    request.setResponseCode(response.code)
+    for name, values in response.headers.getAllRawHeaders():
         if name not in _SET_BY_NODE:
-            request.responseHeaders.addRawHeader(name, value)
-    request.write(b"" if request.method == b"HEAD" else body)
+            request.responseHeaders.setRawHeaders(name, values)
+    if request.method != b"HEAD":
+        request.setHeader(b"content-length", b"%d" % len(body))
+    request.write(body)
     request.finish()
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
+from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.net.http import accounts_proxy as proxy
 from nuntwist.net.http.router import HttpResource
@@ -14,6 +15,7 @@ from nuntwist.net.proxy import TrustedProxies
 from nuntwist.testing import Connection, MemoryNode
 
 OK = b"HTTP/1.0 200 OK\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\nConnection: close\r\n\r\nhello"
+KEEP_ALIVE = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello"
 SENDER = "192.168.1.1"
 
 
@@ -31,9 +33,9 @@ class Site:
         self.upstream.append(Connection(self.node, factory))
         return succeed(self.upstream[-1].protocol)
 
-    def post(self, header: str = "Accept: */*") -> Connection:
+    def post(self, header: str = "Accept: */*", method: str = "POST") -> Connection:
         client = Connection(self.node, self.http)
-        client.deliver(f"POST /accounts/token?a=%20 HTTP/1.1\r\n{header}\r\n\r\n".encode())
+        client.deliver(f"{method} /accounts/token?a=%20 HTTP/1.1\r\n{header}\r\n\r\n".encode())
         return client
 
     def respond(self, data: bytes) -> None:
@@ -55,11 +57,12 @@ def test_only_a_complete_request_is_forwarded_and_the_response_keeps_its_cookies
     assert not site.upstream
     client.deliver(b"0\r\n\r\n")
     assert site.upstream[0].taken().decode().splitlines() == [
-        "POST /accounts/token?a=%20 HTTP/1.0",
-        "content-length: 2",
-        f"x-forwarded-for: {SENDER}",
-        "x-forwarded-proto: http",
-        "cookie: a=1; b=2",
+        "POST /accounts/token?a=%20 HTTP/1.1",
+        "Content-Length: 2",
+        "Host: ",
+        f"X-Forwarded-For: {SENDER}",
+        "X-Forwarded-Proto: http",
+        "Cookie: a=1; b=2",
         "",
         "hi",
     ]
@@ -75,7 +78,7 @@ def test_only_a_trusted_proxy_names_the_client(site: Site, trusted: list[str], c
     site.node.policy.trusted = TrustedProxies(trusted)
     site.post("X-Forwarded-For: 10.0.0.1, 10.0.0.2\r\nX_Forwarded_For: 10.0.0.1")
     request = site.upstream[0].taken().decode()
-    assert f"x-forwarded-for: {client}\r\n" in request
+    assert f"X-Forwarded-For: {client}\r\n" in request
     assert "10.0.0.1" not in request
 
 
@@ -85,7 +88,7 @@ def test_only_a_trusted_proxy_names_the_host(site: Site, trusted: list[str], hos
     headers = "Host: node.test\r\nX-Forwarded-Host: app.test:8, b.test\r\nOrigin: http://app.test:8"
     site.post(headers)
     lines = site.upstream[0].taken().decode().splitlines()
-    assert [line for line in lines if "host" in line] == [f"host: {host}"]
+    assert [line for line in lines if "Host" in line] == [f"Host: {host}"]
     page = Connection(site.node, site.http)
     page.deliver(f"OPTIONS /v1/db/app/call HTTP/1.1\r\n{headers}\r\n\r\n".encode())
     assert page.taken().split()[1] == (b"204" if trusted else b"403")
@@ -121,7 +124,7 @@ def test_a_hall_gets_its_tokens_at_once_and_does_not_delay_another_address(site:
     site.node.policy.trusted = TrustedProxies([SENDER])
     hall = [site.post("X-Forwarded-For: 10.0.0.1") for _ in range(1_400)]
     other = site.post("X-Forwarded-For: 10.0.0.2")
-    assert b"x-forwarded-for: 10.0.0.2" in site.upstream[-1].taken()
+    assert b"X-Forwarded-For: 10.0.0.2" in site.upstream[-1].taken()
     while site.upstream:
         site.respond(OK)
     assert all(b" 200 " in client.taken() for client in [*hall, other])
@@ -142,3 +145,65 @@ def test_a_request_whose_client_has_left_counts_only_if_it_was_forwarded(site: S
     client = site.post()
     site.respond(OK)
     assert b" 200 " in client.taken()
+
+
+def test_a_connection_is_reused_until_it_has_been_idle(site: Site) -> None:
+    for _ in range(3):
+        client = site.post()
+        (connection,) = site.upstream
+        connection.deliver(KEEP_ALIVE)
+        assert client.taken().endswith(b"\r\n\r\nhello")
+    site.node.clock.advance(proxy.IDLE_SECONDS + 1)
+    assert connection.closed
+
+
+def test_a_connection_that_the_server_has_closed_is_not_reused(site: Site) -> None:
+    for _ in range(2):
+        client = site.post()
+        site.respond(KEEP_ALIVE)
+        assert b" 200 " in client.taken()
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+def test_a_request_on_a_reused_connection_is_never_sent_twice(site: Site, method: str) -> None:
+    site.post()
+    site.upstream[0].deliver(KEEP_ALIVE)
+    client = site.post(method=method)
+    site.upstream.pop().close()
+    assert b" 502 " in client.taken()
+    assert not site.upstream
+
+
+def test_the_response_for_a_client_that_has_left_reaches_nobody_else(site: Site) -> None:
+    site.post().close()
+    other = site.post()
+    site.upstream[0].deliver(KEEP_ALIVE)
+    assert other.taken() == b""
+    site.upstream[1].deliver(KEEP_ALIVE.replace(b"hello", b"yours"))
+    assert other.taken().endswith(b"yours")
+
+
+def test_the_connection_of_a_head_request_ends_with_its_response(site: Site) -> None:
+    client = site.post(method="HEAD")
+    assert b"Connection: close" in site.upstream[0].taken()
+    site.respond(KEEP_ALIVE)
+    response = client.taken()
+    assert b"Content-Length: 5" in response
+    assert response.endswith(b"\r\n\r\n")
+
+
+@pytest.mark.parametrize("sent", [KEEP_ALIVE[:5], KEEP_ALIVE[:-1]], ids=["head", "body"])
+def test_a_response_that_stalls_times_out_and_loses_its_connection(site: Site, sent: bytes) -> None:
+    client = site.post()
+    site.upstream[0].deliver(sent)
+    with capturedLogs() as events:
+        site.node.clock.advance(proxy.TIMEOUT_SECONDS + 1)
+    assert b" 502 " in client.taken()
+    assert site.upstream[0].closed
+    assert ["TimeoutError" in formatEvent(event) for event in events] == [True]
+
+
+@pytest.mark.parametrize(("path", "sent"), [(b"\xa4", b"%A4"), (b"//[?#", b"//[?#")])
+def test_an_odd_url_is_left_to_the_accounts_server(site: Site, path: bytes, sent: bytes) -> None:
+    Connection(site.node, site.http).deliver(b"GET /accounts/%b HTTP/1.1\r\n\r\n" % path)
+    assert site.upstream[0].taken().startswith(b"GET /accounts/%b HTTP" % sent)
