@@ -12,6 +12,7 @@ import re
 import secrets
 import subprocess
 import sys
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -155,6 +156,9 @@ class VisitedSite:
         """Add a round in which each visitor comes ``visits`` times."""
         used: dict[tuple[str, str], float] = defaultdict(float)
         for name, step in STEPS * visits:
+            if name in ("token", "renewal"):
+                # Two tokens of the same second are equal, and the node would verify only the first.
+                time.sleep(1 - time.time() % 1)
             before = self._cpu_seconds()
             self._take(step)
             for process, seconds in self._cpu_seconds().items():

@@ -18,7 +18,6 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from hashlib import sha256
-from pathlib import Path
 from typing import Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
@@ -141,7 +140,7 @@ class _File:
     :ivar compressed: the bytes to send in place of the file's own, if they are compressed.
     """
 
-    path: Path
+    path: str
     size: int
     tag: bytes
     content_type: str
@@ -260,14 +259,14 @@ class PublicFiles:
     def _find(self, names: Sequence[str]) -> _File | None:
         """Find the file at a path inside the directory, if it may be served."""
         try:
-            root = os.path.realpath(self._directory, strict=True)
-            requested = "/".join([root, *names])
+            root = os.path.join(os.path.realpath(self._directory, strict=True), "")
+            requested = root + "/".join(names)
             # Call stat first: it rejects long paths and symlink chains faster than realpath does.
             status = os.stat(requested)
-            path = Path(os.path.realpath(requested, strict=True))
+            path = os.path.realpath(requested, strict=True)
         except OSError:
             return None
-        is_public = path.is_relative_to(root) and not _is_hidden(path.relative_to(root).parts)
+        is_public = path.startswith(root) and not _is_hidden(path.removeprefix(root).split("/"))
         if not (is_public and stat.S_ISREG(status.st_mode)):
             return None
         content_type = _type_of(names[-1]) or "application/octet-stream"
