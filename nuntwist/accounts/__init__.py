@@ -14,7 +14,8 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``guests``     the cookie with a guest's id, and its transfer to an account
 - ``views``      tokens, the public key, and the deletion of an account
 - ``current_account`` checks the session of a request for a token
-- ``codes``      sign-in with a mailed code
+- ``sign_up``    who may create an account
+- ``codes``      sign-in with a mailed code; ``outbox`` sends it while sign-up is closed
 - ``sign_in``    sign-in with GitHub and Google; ``providers`` reads their users' e-mail addresses
 - ``profiles``   the name and the picture from such a provider
 - ``passwords``  sign-in with a password, and the page that sets one

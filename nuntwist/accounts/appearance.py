@@ -54,5 +54,9 @@ current = Appearance(settings.CONFIG.app)
 
 
 def template_variables(request: HttpRequest) -> dict[str, object]:
-    """Return the application's name and style sheet, and whether it has passwords."""
-    return {"application": current.values(), "has_passwords": settings.CONFIG.passwords}
+    """Return the application's name and style sheet, and the settings that the forms show."""
+    return {
+        "application": current.values(),
+        "has_passwords": settings.CONFIG.passwords,
+        "sign_up": settings.CONFIG.sign_up,
+    }

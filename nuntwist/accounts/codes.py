@@ -1,10 +1,17 @@
 """Sign-in with a one-time code that is sent by e-mail. The same form is used to sign up and to sign
-in."""
+in.
+
+While sign-up is closed, the form must not reveal who has an account. So an unknown address takes
+the same steps as any other, with an unconfirmed user and a code, but that code is neither sent nor
+accepted.
+"""
 
 from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import ClassVar
 
 from allauth.account import views as allauth_views
@@ -15,6 +22,7 @@ from allauth.account.utils import get_next_redirect_url
 from allauth.core import context as allauth_context
 from django.conf import settings
 from django.contrib.auth.models import User
+from django.core import mail
 from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import render
@@ -22,14 +30,22 @@ from django.urls import reverse
 from django.utils import timezone
 from django.views.decorators.cache import never_cache
 
-from nuntwist.accounts import appearance, database, guards
+from nuntwist.accounts import appearance, database, guards, outbox
 from nuntwist.accounts.guests import new_id
+from nuntwist.accounts.models import Identity
+from nuntwist.accounts.sign_up import ascii_domain
 
 ADDRESS_KEY = "code_address"
 """The session key that stores the e-mail address to which the last code was sent."""
 # The allowed form of an e-mail address. It excludes quotes, "%", "!" and "=?", which can route an
 # e-mail to a domain other than the one in the address.
 _PLAIN_ADDRESS = re.compile(r"[a-z0-9._+'&=#/~-]{1,64}@[a-z0-9.-]{1,189}")
+_MAX_ADDRESS_LENGTH = 254
+"""The size of the database columns that hold an e-mail address."""
+_CODE_TEMPLATE = "account/email/login_code"
+_NOT_INVITED = (
+    "It has no account, and ACCOUNTS_SIGN_UP is closed. Invite it with nun-db accounts import."
+)
 _logger = logging.getLogger(__name__)
 
 
@@ -69,12 +85,10 @@ class AddressForm(RequestLoginCodeForm):
         """Validate the address, and apply the rate limits. For an unknown address, create an
         unconfirmed user, which becomes an account when the right code is entered."""
         email = self.cleaned_data["email"].lower()
-        known = EmailAddress.objects.filter(email=email)
-        if not is_plain(email) and not known.filter(verified=True).exists():
-            raise ValidationError("This address has unusual characters. Use another one.")
+        _check_address(email)
         guards.count_mail(allauth_context.request, email)
         with database.write_transaction():
-            if address := known.first():
+            if address := EmailAddress.objects.filter(email=email).first():
                 # Postpone the deletion of an unconfirmed user, which is timed from ``date_joined``.
                 unconfirmed = User.objects.filter(pk=address.user_id, identity=None)
                 unconfirmed.update(date_joined=timezone.now())
@@ -84,21 +98,50 @@ class AddressForm(RequestLoginCodeForm):
             return super().clean_email()
 
 
+def _check_address(email: str) -> None:
+    """Raise ``ValidationError`` if the form must tell the visitor to use another address."""
+    if len(email) > _MAX_ADDRESS_LENGTH:
+        raise ValidationError("This address is too long. Use another one.")
+    if settings.CONFIG.sign_up.is_closed or _has_account(email):
+        return
+    if not is_plain(email):
+        raise ValidationError("This address has unusual characters. Use another one.")
+    if not may_sign_up(email):
+        raise ValidationError(settings.CONFIG.sign_up.restriction)
+
+
+def _has_account(email: str) -> bool:
+    return bool(EmailAddress.objects.filter(email=email, user__identity__isnull=False).exists())
+
+
+def may_sign_up(email: str) -> bool:
+    """Whether ``ACCOUNTS_SIGN_UP`` allows a new account with this lower-case address."""
+    policy = settings.CONFIG.sign_up
+    if policy.is_open:
+        return True
+    domain = email.rpartition("@")[2]
+    return is_plain(email) and policy.lists(domain)
+
+
 def is_plain(email: str) -> bool:
     """Whether mail to this address is sure to be delivered to exactly this address, so that access
     rules can trust it."""
     local, _, domain = email.rpartition("@")
-    try:
-        encoded = domain.encode("idna")
-        # The encoding changes some domains: mail to "faß.de" would go to "fass.de".
-        is_same_domain = domain.isascii() or encoded.decode("idna") == domain
-    except UnicodeError:
-        return False
-    return is_same_domain and bool(_PLAIN_ADDRESS.fullmatch(f"{local}@{encoded.decode()}"))
+    encoded = ascii_domain(domain)
+    return encoded is not None and bool(_PLAIN_ADDRESS.fullmatch(f"{local}@{encoded}"))
+
+
+def _print_code(email: str, context: dict[str, object]) -> None:
+    _print_line(f"The code for {email} is {context['code']}.")
+
+
+def _print_line(line: str) -> None:
+    # Print with a single write, so that the lines of two threads do not interleave.
+    print(f"{line}\n", end="", flush=True)
 
 
 class AccountAdapter(DefaultAccountAdapter):
-    """The django-allauth adapter that sends sign-in codes by e-mail, or prints them."""
+    """The django-allauth adapter that sends or prints sign-in codes, and admits new users."""
 
     error_messages: ClassVar[dict[str, str]] = DefaultAccountAdapter.error_messages | {
         "incorrect_code": "Incorrect code. Only the newest code that you asked for works.",
@@ -106,28 +149,67 @@ class AccountAdapter(DefaultAccountAdapter):
         "too_many_login_attempts": "Too many failed attempts. Ask for another code.",
     }
 
+    def pre_login(self, request: HttpRequest, user: User, **options: object) -> object:
+        """End the request with status 403 if it would create an account that is not allowed.
+
+        Every kind of sign-in passes here. The setting may have changed since the code was
+        requested, or the code may come from a server with another setting.
+        """
+        is_account = Identity.objects.filter(user=user).exists()
+        if not is_account and not may_sign_up(user.email.lower()):
+            with database.write_transaction():
+                User.objects.filter(pk=user.pk, identity=None).delete()
+            request.session.flush()
+            guards.refuse(request, settings.CONFIG.sign_up.restriction)
+        return super().pre_login(request, user, **options)
+
     def send_mail(self, template_prefix: str, email: str, context: dict[str, object]) -> None:
         """Send or print a code, or end the request with status 503."""
-        if template_prefix != "account/email/login_code":
-            # Send nothing but sign-in codes, because other e-mails would bypass the rate limits.
-            # django-allauth tries to send another kind only when the user is deactivated.
+        # Send nothing but sign-in codes, because other e-mails would bypass the rate limits.
+        # django-allauth tries to send another kind only when the user is deactivated.
+        is_code = template_prefix == _CODE_TEMPLATE
+        if settings.CONFIG.sign_up.is_closed and not self.request.user.is_authenticated:
+            self._send_if_invited(email, context, is_invited=is_code and _has_account(email))
+        elif not is_code:
             guards.refuse(self.request, "This account cannot sign in.")
-        if settings.CONFIG.mail is None:
-            # Print with a single write, so that the lines of two threads do not interleave.
-            print(f"The code for {email} is {context['code']}.\n", end="", flush=True)
+        elif settings.CONFIG.mail is None:
+            _print_code(email, context)
         else:
-            self._send_code(template_prefix, email, context)
+            with self._waiting_for_mail_server(email):
+                self._message(email, context).send()
         self.request.session[ADDRESS_KEY] = email
 
-    def _send_code(self, template_prefix: str, email: str, context: dict[str, object]) -> None:
+    def _send_if_invited(self, email: str, context: dict[str, object], *, is_invited: bool) -> None:
+        if settings.CONFIG.mail is None:
+            if is_invited:
+                _print_code(email, context)
+            else:
+                _print_line(f"No code for {email!r}. {_NOT_INVITED}")
+            return
+        # Every request tests the mail server, so that all addresses see an outage alike. None waits
+        # for the delivery, whose duration or failure would reveal the account.
+        with self._waiting_for_mail_server(email), mail.get_connection():
+            message = self._message(email, context)
+        if is_invited:
+            outbox.send_later(message)
+        else:
+            _logger.warning("An address got no code. %s", _NOT_INVITED)
+
+    def _message(self, email: str, context: dict[str, object]) -> mail.EmailMessage:
         name = appearance.current.values().get("name") or settings.CONFIG.host
         context = context | {"name": name, "origin": settings.CONFIG.origin}
+        message: mail.EmailMessage = self.render_mail(_CODE_TEMPLATE, email, context)
+        return message
+
+    @contextmanager
+    def _waiting_for_mail_server(self, email: str) -> Iterator[None]:
+        """End the request with status 503 if the mail server fails in a ``with`` block."""
         database.release_connection()
         try:
-            super().send_mail(template_prefix, email, context)
+            yield
         except (OSError, ValueError) as error:
             guards.uncount_mail(self.request, email)
-            _logger.error("A code was not sent: %r. If this repeats, check ACCOUNTS_MAIL.", error)
+            outbox.log_failure(error)
             reason = "We could not send the code. Check the address, or try again later."
             guards.refuse(self.request, reason, status=503)
 

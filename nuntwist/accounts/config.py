@@ -16,6 +16,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
+from nuntwist.accounts.sign_up import SignUpPolicy
 from nuntwist.base.addresses import is_postgresql
 from nuntwist.base.service_links import is_service_link
 from nuntwist.errors import NodeError
@@ -50,6 +51,7 @@ VARIABLES = (
     "ACCOUNTS_PASSWORDS",
     "ACCOUNTS_POSTGRES_URL",
     "ACCOUNTS_SENDER",
+    "ACCOUNTS_SIGN_UP",
 )
 
 
@@ -94,6 +96,7 @@ class Config:
     guests_an_hour: int
     mails_a_day: int
     passwords: bool
+    sign_up: SignUpPolicy
 
     @property
     def is_development(self) -> bool:
@@ -103,7 +106,8 @@ class Config:
 
 
 def read(environ: Mapping[str, str]) -> Config:
-    """Return the settings in an environment, in which an empty variable counts as missing.
+    """Return the settings in an environment. An empty variable counts as missing, except for
+    ``ACCOUNTS_SIGN_UP``.
 
     :raises StartError: a variable is unknown, missing or invalid.
     """
@@ -135,6 +139,7 @@ def read(environ: Mapping[str, str]) -> Config:
         # and must not be 0.
         mails_a_day=_count(given, "ACCOUNTS_MAILS_A_DAY", 2000, least=20),
         passwords=_is_on(given, "ACCOUNTS_PASSWORDS"),
+        sign_up=_sign_up(environ),
     )
 
 
@@ -283,6 +288,17 @@ def _clients(given: Mapping[str, str]) -> dict[str, dict[str, str]]:
                 "secret": _required(given, f"{prefix}SECRET", "the secret of your OAuth client"),
             }
     return clients
+
+
+def _sign_up(environ: Mapping[str, str]) -> SignUpPolicy:
+    # An empty value is refused, because a list of domains that got lost must not admit everybody.
+    try:
+        return SignUpPolicy.parse(environ.get("ACCOUNTS_SIGN_UP", "open"))
+    except ValueError as error:
+        raise AccountsStartError(
+            "ACCOUNTS_SIGN_UP must be open, closed, or exact domains such as"
+            f" example.edu,staff.example.edu; {error}."
+        ) from None
 
 
 def _is_on(given: Mapping[str, str], name: str) -> bool:

@@ -7,11 +7,12 @@ from importlib import import_module
 
 from allauth.socialaccount.adapter import DefaultSocialAccountAdapter
 from allauth.socialaccount.models import SocialLogin
+from django.conf import settings
 from django.contrib.auth.models import User
 from django.http import HttpRequest, HttpResponse
 from django.urls import URLPattern, path
 
-from nuntwist.accounts import database, guards
+from nuntwist.accounts import codes, database, guards
 
 _PARAMETERS = {"next", "csrfmiddlewaretoken"}
 _logger = logging.getLogger(__name__)
@@ -43,7 +44,8 @@ class ProviderAdapter(DefaultSocialAccountAdapter):
     a primary e-mail address that the provider has verified."""
 
     def pre_social_login(self, request: HttpRequest, sociallogin: SocialLogin) -> None:
-        """Refuse a new user whose sign-in could give access to another person's account."""
+        """Refuse a new user who may not sign up, or whose sign-in could give access to another
+        person's account."""
         if sociallogin.state.get("process", "login") != "login":
             guards.refuse(request, "Accounts cannot be joined.")
         if sociallogin.is_existing:
@@ -60,6 +62,12 @@ class ProviderAdapter(DefaultSocialAccountAdapter):
             same_address.filter(identity=None).delete()
         if same_address.exists():
             guards.refuse(request, "This address has an account already. Sign in with a code.")
+        if not codes.may_sign_up(address.email.lower()):
+            reason = (
+                f"{settings.CONFIG.sign_up.restriction} Your primary address at the provider is"
+                f" {address.email}. To use another address, sign in with a code."
+            )
+            guards.refuse(request, reason)
         sociallogin.email_addresses = [address]
         sociallogin.user.email = address.email.lower()
 

@@ -24,7 +24,7 @@ _PLAIN_ADDRESS: Final = re.compile(r"(?!tcp6?:|ssl:)([\w.-]+|\[[0-9a-f:]+\]):[0-
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Replace this process with ``nun-db``, or exit with 1 if the settings cannot be read."""
+    """Replace this process with ``nun-db``, or exit with 1 if the settings cannot be used."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--release", type=Path, help="use its packages, if it has any")
     parser.add_argument("settings", type=Path)
@@ -37,6 +37,12 @@ def main(arguments: Sequence[str]) -> None:
     # Without its settings, a node would start with the default password.
     if not options.settings.is_file():
         sys.exit(f"There is no {options.settings}.")
+    # The accounts server does not read the node's settings, so sign-up would stay open unnoticed.
+    if options.command[:1] == ["start"] and "ACCOUNTS_SIGN_UP" in environment:
+        sys.exit(
+            "ACCOUNTS_SIGN_UP has no effect in the node's settings. Move it to"
+            " /etc/nuntwist/accounts.env, and run systemctl restart accounts nuntwist."
+        )
 
     address = environment.get("NUN_HTTP_ADDR", "")
     if options.command[:1] != ["start"] and _PLAIN_ADDRESS.fullmatch(address):

@@ -24,6 +24,8 @@ from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import Timer
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.output import CliError, remark
+from nuntwist.client.env_file import ENV_FILE, read_variables
+from nuntwist.client.errors import Invalid
 from nuntwist.errors import StartError
 from nuntwist.server.children.supervision import ChildProcess, restart_delay
 
@@ -54,9 +56,26 @@ def accounts_environment(of_node: Mapping[str, str]) -> dict[str, str]:
         environment["ACCOUNTS_DATA"] = os.path.join(of_node["NUN_DBS_DIR"], "accounts")
     if environment.get("ACCOUNTS_MAIL", "") in ("", "print"):
         raise CliError("Set ACCOUNTS_MAIL to a mail server, such as smtps://USER:PASSWORD@HOST.")
+    _refuse_ignored_sign_up(environment)
     if accounts_config.read(environment).is_development:
         remark("Warning: ACCOUNTS_ORIGIN is a loopback address, so accounts have no rate limits.")
     return environment | accounts_config.MALLOC_VARIABLES
+
+
+def _refuse_ignored_sign_up(environment: Mapping[str, str]) -> None:
+    """Raise ``CliError`` if sign-up would be open although the application's ``.env`` limits it."""
+    if "ACCOUNTS_SIGN_UP" in environment or "NUN_APP" not in environment:
+        return
+    try:
+        variables = read_variables(Path(environment["NUN_APP"], ENV_FILE))
+    except Invalid:
+        # The file is meant for development, so production does not depend on its being readable.
+        return
+    if variables.get("ACCOUNTS_SIGN_UP", "open") != "open":
+        raise CliError(
+            f"Set ACCOUNTS_SIGN_UP in the environment: serve takes no settings from {ENV_FILE}, so"
+            " anybody could sign up."
+        )
 
 
 def accounts_socket() -> socket.socket:
