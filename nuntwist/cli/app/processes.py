@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from nuntwist.accounts import config as accounts_config
 from nuntwist.base.time_limit import STUCK_STATUS
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.output import CliError, flush, remark, say
@@ -128,17 +129,22 @@ class AccountsProcess:
     def ensure_running(self, variables: dict[str, str]) -> None:
         """Start the server with an environment, or restart it if that has changed.
 
-        :raise CliError: if ``nuntwist[accounts]`` is not installed, or the server does not start.
-            The server prints the reason itself.
+        :raise CliError: if ``nuntwist[accounts]`` is not installed, a setting is invalid, or the
+            server does not start. An invalid setting leaves a running server as it is.
         """
         if self.is_running and variables == self._variables:
             return
         require_extra()
+        environment = variables | self._environment
+        try:
+            accounts_config.read(environment)
+        except accounts_config.AccountsStartError as error:
+            raise CliError(str(error)) from None
         self.stop()
         self._variables = variables
         self._child = subprocess.Popen(
             [sys.executable, "-P", "-c", END_WITH_PARENT + RUN_COMMAND_LINE, "accounts"],
-            env=variables | self._environment,
+            env=environment,
             stdin=subprocess.PIPE,
             text=True,
             start_new_session=True,

@@ -16,6 +16,7 @@ from django.core import mail
 
 from nuntwist.accounts import config, outbox
 from nuntwist.accounts.sign_up import SignUpPolicy
+from nuntwist.cli.app.processes import AccountsProcess
 from nuntwist.cli.domain import launch
 from nuntwist.cli.output import CliError
 from nuntwist.cli.serve.accounts import accounts_environment
@@ -112,6 +113,16 @@ def test_an_invalid_value_stops_the_start(value: str) -> None:
     for read in (config.read, accounts_environment):
         with pytest.raises(config.AccountsStartError, match="ACCOUNTS_SIGN_UP must be open"):
             read(VALID | {"ACCOUNTS_SIGN_UP": value})
+
+
+def test_dev_keeps_its_server_if_the_value_is_invalid(tmp_path: Path) -> None:
+    with mock.patch("socket.create_server"):
+        process = AccountsProcess(tmp_path, "app", "http://127.0.0.1:3013")
+    with (
+        mock.patch.object(process, "stop", side_effect=AssertionError),
+        pytest.raises(CliError, match="'closd' is not a domain"),
+    ):
+        process.ensure_running(VALID | {"ACCOUNTS_SIGN_UP": "closd"})
 
 
 def test_serve_refuses_a_restriction_that_is_only_in_the_env_file(tmp_path: Path) -> None:
