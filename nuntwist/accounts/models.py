@@ -11,5 +11,5 @@ class Identity(models.Model):
     copy of the guest's cookie does not become valid again after a deletion.
     """
 
-    id = models.CharField(primary_key=True, max_length=32)
+    id = models.CharField(primary_key=True, max_length=128)
     user = models.OneToOneField(settings.AUTH_USER_MODEL, null=True, on_delete=models.SET_NULL)
