@@ -19,6 +19,7 @@ _UNUSED: Final = {
     "pack": OF_A_NODE,
     "domain": OF_A_NODE,
     "accounts backup": (*OF_A_NODE, "app"),
+    "accounts import": (*OF_A_NODE, "app"),
     "accounts restore": (*OF_A_NODE, "app"),
     "accounts set-password": (*OF_A_NODE, "app"),
     "oplog stat": OF_A_NODE,

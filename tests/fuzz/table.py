@@ -62,6 +62,7 @@ _ROWS: Final = (
     Target("json-lines", "entries as lines of JSON", archive.lines),
     Target("firebase", "an export of Firebase", archive.firebase),
     Target("nundb", "files of NunDB", archive.files),
+    Target("users", "a file of users to import", texts.users),
     Target("address", "addresses", texts.address),
     Target("setting", "settings", texts.setting),
     Target("response", "responses to the command line", texts.response),

@@ -1,14 +1,17 @@
-"""Fuzz targets for addresses, settings, stored secrets and the responses that the CLI parses."""
+"""Fuzz targets for addresses, settings, stored secrets and the texts that the CLI parses."""
 
 from __future__ import annotations
 
 import hashlib
+import io
 import math
 import re
 from typing import Any
 
 from nuntwist.access.tokens import secrets
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.access.tokens.user_ids import escaped
+from nuntwist.accounts.user_file import UserFile, UserFileError, read_users
 from nuntwist.base.addresses import (
     client_endpoint,
     host_and_port,
@@ -27,6 +30,14 @@ from nuntwist.errors import ConfigError
 from tests.fuzz.target import put, tried
 
 SHORT = 2_000
+
+
+def users(data: bytes) -> None:
+    """Check that a line has either a user or an error, and that a node would not change any id."""
+    file = tried(UserFileError, read_users, io.BytesIO(data)) or UserFile()
+    for user in file.users:
+        assert user.line not in file.errors
+        assert escaped(user.id) == user.id
 
 
 def address(data: bytes) -> None:

@@ -461,6 +461,7 @@ def valid() -> dict[str, list[bytes]]:
         "firebase": [b'{"m":{"a b":[null,{".value":1.5,".priority":1}],"c":{"d":"e"}},"f":1}'],
         "json-lines": [json.dumps({"key": "k", "value": "värde", "version": 3}).encode() + b"\n{}"],
         "nundb": [_nundb()],
+        "users": [b'email,id\r\n"a@a.test",Xy9\r\n', b'{"email": "a@a.test", "id": 7}\n'],
         "address": [b"127.0.0.1:3014,[::1]:3014", b"tls:node:3014:timeout=3", b"unix:/run/n.sock"],
         "setting": [
             b"NUN_MAX_OP_LOG_SIZE=64 KiB",

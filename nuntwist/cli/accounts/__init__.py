@@ -1,9 +1,10 @@
 """``nun-db accounts``: the subcommands for the accounts server (:mod:`nuntwist.accounts`).
 
-- ``command``  turns this process into the accounts server
-- ``store``    finds and opens the accounts, in a directory or in PostgreSQL
-- ``backup``   copies and restores the data of that server
-- ``listing``  lists and finds accounts
-- ``extra``    checks that the optional dependencies are installed
-- ``password`` sets the password of an account
+- ``command``   turns this process into the accounts server
+- ``store``     finds and opens the accounts, in a directory or in PostgreSQL
+- ``backup``    copies and restores the data of that server
+- ``listing``   lists and finds accounts
+- ``importing`` creates accounts for the users in a file
+- ``extra``     checks that the optional dependencies are installed
+- ``password``  sets the password of an account
 """

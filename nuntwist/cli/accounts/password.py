@@ -3,12 +3,10 @@ running server, and only the settings that say where the accounts are."""
 
 from __future__ import annotations
 
-import os
 import sys
 
 import click
 
-from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation
 from nuntwist.cli.accounts import store
 from nuntwist.cli.output import CliError, printable, say
 
@@ -24,12 +22,7 @@ def set_password(email: str, create: bool) -> None:
     The password is asked for, or read from standard input. The server may be running, and accepts
     passwords if it has ACCOUNTS_PASSWORDS=on.
     """
-    data = store.find()
-    if isinstance(data, PostgresLocation):
-        store.existing_schema(data)
-    elif not os.access(data / SQLITE_FILE, os.W_OK):
-        remedy = "Check ACCOUNTS_DATA and your rights, or start the server once."
-        raise CliError(printable(f"{data / SQLITE_FILE} is missing or not writable. {remedy}"))
+    data = store.find_writable()
     with store.django_on(data):
         from django.core.exceptions import ValidationError
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from nuntwist.accounts.config import PostgresLocation, postgres_location
+from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation, postgres_location
 from nuntwist.cli.accounts.extra import require_extra, require_postgres_extra
 from nuntwist.cli.output import CliError, printable
 
@@ -22,6 +22,21 @@ def find() -> Path | PostgresLocation:
     :raise NodeError: if it names no place, or an invalid one.
     """
     return postgres_location(os.environ) or _data_directory()
+
+
+def find_writable() -> Path | PostgresLocation:
+    """Return where the accounts are, for a subcommand that changes them. Only a server or a restore
+    creates a database, so that a misspelt setting cannot put accounts where no server reads them.
+
+    :raise NodeError: if the database does not exist, or cannot be written.
+    """
+    data = find()
+    if isinstance(data, PostgresLocation):
+        existing_schema(data)
+    elif not os.access(data / SQLITE_FILE, os.W_OK):
+        remedy = "Check ACCOUNTS_DATA and your rights, or start the server once."
+        raise CliError(printable(f"{data / SQLITE_FILE} is missing or not writable. {remedy}"))
+    return data
 
 
 def served_directory() -> Path:
@@ -41,8 +56,8 @@ def _data_directory() -> Path:
     if not (os.environ.get("ACCOUNTS_DATA") or is_served):
         raise CliError(
             "Set ACCOUNTS_DATA to the directory of the accounts server's data, or NUN_DBS_DIR to"
-            " that of a nun-db serve with accounts. For accounts in PostgreSQL, set NUN_OPLOG or"
-            " ACCOUNTS_POSTGRES_URL."
+            " that of a nun-db serve that has started with accounts. For accounts in PostgreSQL,"
+            " set NUN_OPLOG or ACCOUNTS_POSTGRES_URL."
         )
     return directory
 

@@ -25,6 +25,7 @@ from tests.support.browsers.domain import GitHub, Mail, caddy, program, served
 from tests.support.documents import ROOT
 from tests.support.npm import BUILT, WEB, install, run
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
+from tests.support.processes.instances import nun_db
 from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
 
@@ -39,6 +40,7 @@ class Site:
     origin: str
     trust: ssl.SSLContext
     db: Database
+    accounts_data: str
 
 
 def chat_rules(origin: str, address: str) -> str:
@@ -94,7 +96,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             accounts,
             connect(url, "chat", token="chat-token") as db,
         ):
-            yield Site(origin=origin, trust=trust, db=db)
+            yield Site(origin=origin, trust=trust, db=db, accounts_data=str(place / "accounts"))
 
 
 def code_for(email: str) -> str:
@@ -411,7 +413,12 @@ def test_a_guest_keeps_offline_writes_on_sign_up_and_can_delete_the_account(
 def test_the_first_writes_of_a_returning_user_belong_to_the_account(
     open_page: Pages, device: Devices, site: Site
 ) -> None:
-    account = device().sign_in("back@a.test")["user"]
+    # This user returns from another service, so the id has a form that no guest's id has.
+    former_id = "auth0|3F2B8C1E-9d4a-4e6f-8a7b-5c0d1e2f3a4b"
+    lines = f"email,id\nback@a.test,{former_id}"
+    assert nun_db("accounts", "import", "-", text=lines, ACCOUNTS_DATA=site.accounts_data)[0] == 0
+    assert "Sign in with a code" in device().use_github(5, {"back@a.test": True}).text
+    account = f"account:{former_id}"
     page = open_page()
     create_room(page, "Guest", "Lobby")
     write_offline(page, "before the sign-in")

@@ -277,6 +277,14 @@ def test_the_commands_work_on_postgres_and_a_backup_moves_in_both_directions(
     users = [guest.grant()["user"], bob.sign_in("bob@a.test")["user"]]
     set_password = ("accounts", "set-password", "eve@a.test", "--create")
     assert nun_db(*set_password, text="purple walrus\n", **first)[0] == 0
+    longest_id = "Xy9-" * 32
+    waiting = on_postgres.browser()
+    code = waiting.ask("waiting@a.test")
+    lines = f"email,id\nimported@a.test,{longest_id}\nwaiting@a.test,7\nbob@a.test,\n"
+    output = nun_db("accounts", "import", "-", text=lines, **first)[1]
+    assert "Created 2 accounts; 1 existed" in output
+    waiting.submit(CODE, code=code)
+    assert waiting.grant()["user"] == "account:7"
     listed = nun_db("accounts", "list", "--json", **first)[1]
     assert users[1] in [json.loads(line)["user"] for line in listed.splitlines()]
 
@@ -296,6 +304,7 @@ def test_the_commands_work_on_postgres_and_a_backup_moves_in_both_directions(
         assert [moved.copies(old, 1)[0].grant()["user"] for old in (guest, bob)] == users
         form = {"login": "eve@a.test", "password": "purple walrus"}
         assert moved.browser().submit("/accounts/login/password/", **form).status_code == 302
+        assert moved.browser().sign_in("imported@a.test")["user"] == f"account:{longest_id}"
         moved.browser().sign_in("only-second@a.test")
     assert "No account matches" in nun_db("accounts", "list", "only-second", **first)[1]
 

@@ -1,0 +1,171 @@
+"""Parses the file of ``nun-db accounts import``, which is CSV with a header, or JSON Lines.
+
+The first line decides the format. No valid value contains a line break, so each line is parsed by
+itself, and an unclosed quote cannot hide the lines after it. This module does not import Django.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import re
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import chain
+from typing import IO, Final
+
+from nuntwist.errors import NodeError
+
+MAX_USERS: Final = 250_000
+"""The most users in one file. This bounds the memory, and the time for which sign-ins wait."""
+MAX_LINE: Final = 10_000
+"""The most characters in one line."""
+MAX_ID: Final = 128
+"""The most characters in an id, as in Firebase."""
+# A node escapes none of these characters, so the user has the same id there.
+_ID: Final = re.compile(rf"[A-Za-z0-9_.:|-]{{1,{MAX_ID}}}")
+_FIELDS: Final = ("email", "id")
+
+_LineParser = Callable[[str], dict[str, object]]
+
+
+class UserFileError(NodeError):
+    """The file as a whole cannot be imported; the message says why."""
+
+
+@dataclass(slots=True)
+class ListedUser:
+    """The user in one line of the file.
+
+    :ivar id: has no prefix. If the line has none, it is empty until the import assigns one.
+    :ivar exists: whether the import has found that the user has an account already.
+    """
+
+    line: int
+    email: str
+    id: str
+    exists: bool = False
+
+
+@dataclass
+class UserFile:
+    """The users in the well-formed lines, and the error of each bad line by its number."""
+
+    users: list[ListedUser] = field(default_factory=list)
+    errors: dict[int, str] = field(default_factory=dict)
+
+
+def read_users(source: IO[bytes]) -> UserFile:
+    """Parse a file and close it. The ids are validated, but the addresses are not.
+
+    :raises UserFileError: the file has neither format, or exceeds a limit.
+    """
+    file = UserFile()
+    with io.TextIOWrapper(source, encoding="utf-8-sig", errors="replace") as text:
+        parse, lines = _detect_format(_lines(text))
+        for count, (number, line) in enumerate(lines, 1):
+            if count > MAX_USERS:
+                raise UserFileError(f"A file may have {MAX_USERS:,} users: split this one.")
+            try:
+                _check_encoding(line)
+                file.users.append(_user_of(number, parse(line)))
+            except ValueError as error:
+                file.errors[number] = str(error)
+    return file
+
+
+def _lines(text: IO[str]) -> Iterator[tuple[int, str]]:
+    """Yield the lines that are not blank, with their numbers."""
+    for number, line in enumerate(iter(lambda: text.readline(MAX_LINE + 1), ""), 1):
+        if len(line) > MAX_LINE:
+            raise UserFileError(
+                f"Line {number} has over {MAX_LINE:,} characters: write one user on each line."
+            )
+        # A spreadsheet exports an empty row as its delimiters.
+        if line.strip(",; \t\n"):
+            yield number, line.strip()
+
+
+def _detect_format(
+    lines: Iterator[tuple[int, str]],
+) -> tuple[_LineParser, Iterator[tuple[int, str]]]:
+    """Return the parser for the lines of a file, and the lines without a header."""
+    number, first = next(lines, (0, ""))
+    if not first:
+        raise UserFileError("The file is empty.")
+    if first.startswith("[") or first.endswith(("[", "{")):
+        raise UserFileError(
+            "The file is one JSON document: write one object on each line, for example with jq -c."
+        )
+    if first.startswith("{"):
+        return _parse_json, chain([(number, first)], lines)
+    # Excel writes semicolons in many countries.
+    delimiter = ";" if ";" in first else ","
+    try:
+        _check_encoding(first)
+        names = [name.lower() for name in _cells(first, delimiter)]
+        if "email" not in names:
+            raise ValueError('CSV must begin with the header "email" or "email,id".')
+        _check_names(names)
+    except ValueError as error:
+        raise UserFileError(f"Line {number}: {error}") from None
+    return partial(_parse_csv, names, delimiter), lines
+
+
+def _check_encoding(line: str) -> None:
+    if "\ufffd" in line or "\0" in line:
+        raise ValueError("This is not text in UTF-8: save the file with that encoding.")
+
+
+def _check_names(names: Sequence[str]) -> None:
+    for name in names:
+        if name not in _FIELDS:
+            raise ValueError(f"Only email and id can be imported: remove the field {name[:40]!r}.")
+        if names.count(name) > 1:
+            raise ValueError(f"The field {name} is given twice.")
+
+
+def _cells(line: str, delimiter: str) -> list[str]:
+    try:
+        (cells,) = csv.reader([line], delimiter=delimiter, skipinitialspace=True, strict=True)
+    except csv.Error:
+        raise ValueError("This is not valid CSV: check its quotes.") from None
+    return [cell.strip() for cell in cells]
+
+
+def _parse_csv(names: list[str], delimiter: str, line: str) -> dict[str, object]:
+    cells = _cells(line, delimiter)
+    if len(cells) != len(names):
+        raise ValueError(f"The number of fields is {len(cells)}, but {len(names)} in the header.")
+    return {name: cell for name, cell in zip(names, cells, strict=True) if cell}
+
+
+def _parse_json(line: str) -> dict[str, object]:
+    try:
+        # Unlike a dictionary, the pairs reveal a repeated name. An integer is a valid id.
+        pairs = json.loads(line, object_pairs_hook=tuple, parse_int=str)
+    except (ValueError, RecursionError):
+        pairs = None
+    if not isinstance(pairs, tuple):
+        raise ValueError("This is not a JSON object.")
+    _check_names([name for name, _ in pairs])
+    return dict(pairs)
+
+
+def _user_of(line: int, fields: dict[str, object]) -> ListedUser:
+    email = fields.get("email")
+    if not email or not isinstance(email, str):
+        raise ValueError("The field email has no address.")
+    if "id" not in fields:
+        return ListedUser(line, email, id="")
+    former_id = fields["id"]
+    # A misspelt name in jq gives null, and new ids would separate all users from their data.
+    if former_id is None:
+        raise ValueError("The id is null: give the former id, or omit the field to get a new one.")
+    if not isinstance(former_id, str) or not _ID.fullmatch(former_id):
+        raise ValueError(f"An id must be 1 to {MAX_ID} ASCII letters, digits or any of '-_.:|'.")
+    if former_id.startswith("account:"):
+        raise ValueError('Write the id without the prefix "account:".')
+    return ListedUser(line, email, former_id)
