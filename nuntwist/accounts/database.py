@@ -98,15 +98,12 @@ def stored_secret() -> str:
 def write_transaction() -> Iterator[None]:
     """Run a ``with`` block as a transaction that excludes all others of its kind, in all
     servers. It cannot be nested."""
-    if _schema is None:
-        with transaction.atomic():
-            yield
-        return
     # The threads queue here, so that only one of them occupies a connection while it waits.
     release_connection()
     with _writing, transaction.atomic():
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT pg_advisory_xact_lock(%s)", [_schema.lock_number("write")])
+        if _schema is not None:
+            with connection.cursor() as cursor:
+                cursor.execute("SELECT pg_advisory_xact_lock(%s)", [_schema.lock_number("write")])
         yield
 
 
