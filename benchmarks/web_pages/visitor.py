@@ -30,8 +30,8 @@ from tests.support.inputs.attacks import Caller
 
 AT_ONCE = 30
 VISITORS = 150
-VISITS_A_SECOND = 2
-"""How often each visitor comes in a round, for each second of ``--seconds``."""
+VISIT_SECONDS = 0.5
+"""In each round, every visitor comes once for this much of ``--seconds``."""
 # With http://localhost, the accounts server would turn its limits off.
 SITE = "notes.localhost"
 FILES = ("/", "/style.css", "/app.js", "/nuntwist-accounts.js", "/nuntwist.js")
@@ -132,6 +132,7 @@ STEPS = (
     ("token", SignedInVisitor.get_token),
     ("socket", SignedInVisitor.connect),
     ("renewal", SignedInVisitor.renew),
+    # Closing is a part of the cost of the WebSocket.
     ("socket", SignedInVisitor.leave),
 )
 
@@ -166,7 +167,7 @@ class VisitedSite:
         self.rounds.append(used)
 
     def side(self, steps: Sequence[str], processes: Sequence[str]) -> Side:
-        """Return the sum of some figures in each round."""
+        """Return the CPU time of these steps in these processes, for each round."""
         keys = [(step, process) for step in steps for process in processes]
         return Side([sum(used[key] for key in keys) for used in self.rounds])
 
@@ -191,7 +192,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         servers = [stack.enter_context(_template(bench, tree, mail).running()) for tree in trees]
         sites = [VisitedSite(server, pool) for server in servers]
         for site in sites * bench.settings.rounds:
-            site.measure(math.ceil(VISITS_A_SECOND * bench.settings.seconds))
+            site.measure(math.ceil(bench.settings.seconds / VISIT_SECONDS))
     for name, title, steps, processes in ROWS:
         yield Row(f"visitor-{name}", title, "ms", *(site.side(steps, processes) for site in sites))
 

@@ -22,6 +22,7 @@ PATHS = {
     if not {"templates", "migrations"}.intersection(path.relative_to(ROOT).parts)
 }
 SHARED_CLASS_NAMES = {
+    "DatabaseWrapper": {"accounts.sqlite_pool.base", "client.database"},  # Django requires it.
     # Each adapter of the Python client offers the same public classes.
     "Admin": {"client.admin", "client.asyncio", "client.blocking", "client.twisted"},
     "Database": {"client.database", "client.blocking", "client.twisted", "app.execution.database"},
