@@ -1,7 +1,8 @@
-"""Finds the signed-in account of a request for a token, with one query after that for the session.
+"""Finds the signed-in account of a request for a token.
 
-It makes the checks of Django's ``get_user``, and caches nothing. The ORM would take much longer to
-build the query than the database takes to run it.
+It makes the checks of Django's ``get_user``, and caches nothing. One query loads the session, and a
+second the account. Both are in SQL, because the ORM takes longer to build a query than the database
+takes to run it.
 """
 
 from __future__ import annotations

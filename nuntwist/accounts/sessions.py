@@ -1,5 +1,5 @@
 """Django's session engine for this server, and the cleanup of expired sessions and unconfirmed
-users."""
+users. The module ``current_account`` checks whether a session may get a token."""
 
 from __future__ import annotations
 

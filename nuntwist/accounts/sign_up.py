@@ -19,8 +19,8 @@ _DOMAIN = re.compile(rf"({_LABEL}\.)+(?=[a-z].){_LABEL}")
 class SignUpPolicy:
     """Says which e-mail addresses may sign up.
 
-    :ivar is_open: whether every address may.
-    :ivar domains: otherwise, the domains whose addresses may, in lower case.
+    :ivar is_open: whether every address may sign up.
+    :ivar domains: the allowed domains in lower case, if sign-up is not open.
     """
 
     is_open: bool = False

@@ -24,9 +24,11 @@ MAX_LINE: Final = 10_000
 """The most characters in one line."""
 MAX_ID: Final = 128
 """The most characters in an id, as in Firebase."""
-# A node escapes none of these characters, so the user has the same id there.
+# A node escapes other characters when it turns a token's subject into a user id.
 _ID: Final = re.compile(rf"[A-Za-z0-9_.:|-]{{1,{MAX_ID}}}")
 _FIELDS: Final = ("email", "id")
+_ONLY_VERIFIED: Final = "First leave out the users who are disabled or have no verified address."
+"""Follows the advice for a raw export, which would otherwise lead to importing all its users."""
 
 _LineParser = Callable[[str], dict[str, object]]
 
@@ -97,7 +99,7 @@ def _detect_format(
         raise UserFileError("The file is empty.")
     if first.startswith("[") or first.endswith(("[", "{")):
         raise UserFileError(
-            "The file is one JSON document: write one object on each line, for example with jq -c."
+            f"The file is one JSON document: write one object on each line. {_ONLY_VERIFIED}"
         )
     if first.startswith("{"):
         return _parse_json, chain([(number, first)], lines)
@@ -116,13 +118,14 @@ def _detect_format(
 
 def _check_encoding(line: str) -> None:
     if "\ufffd" in line or "\0" in line:
-        raise ValueError("This is not text in UTF-8: save the file with that encoding.")
+        raise ValueError("This is not text in UTF-8: export CSV or JSON Lines in that encoding.")
 
 
 def _check_names(names: Sequence[str]) -> None:
     for name in names:
         if name not in _FIELDS:
-            raise ValueError(f"Only email and id can be imported: remove the field {name[:40]!r}.")
+            reason = f"Only email and id can be imported: remove the field {name[:40]!r}."
+            raise ValueError(f"{reason} {_ONLY_VERIFIED}")
         if names.count(name) > 1:
             raise ValueError(f"The field {name} is given twice.")
 
@@ -161,7 +164,7 @@ def _user_of(line: int, fields: dict[str, object]) -> ListedUser:
     if "id" not in fields:
         return ListedUser(line, email, id="")
     former_id = fields["id"]
-    # A misspelt name in jq gives null, and new ids would separate all users from their data.
+    # Null usually comes from a faulty conversion, and new ids would separate users from their data.
     if former_id is None:
         raise ValueError("The id is null: give the former id, or omit the field to get a new one.")
     if not isinstance(former_id, str) or not _ID.fullmatch(former_id):

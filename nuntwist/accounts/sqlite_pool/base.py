@@ -29,6 +29,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
             return super().get_new_connection(conn_params)
 
     def _close(self) -> None:
+        """Return the connection to the pool, unless it has a transaction to roll back."""
         if self.in_atomic_block or self.connection.in_transaction:
             self.connection.close()
             return

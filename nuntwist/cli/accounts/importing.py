@@ -48,7 +48,7 @@ def import_users(file: str, as_json: bool) -> None:
             remark(printable(f"Line {line}: {parsed.errors[line]}"))
         bad_lines = counted(len(parsed.errors), "bad line")
         raise CliError(f"Nothing was imported: correct or remove the {bad_lines}.")
-    _report(parsed.users, as_json)
+    _report(parsed.users, data, as_json)
 
 
 def _import(file: UserFile, data: Path | PostgresLocation) -> None:
@@ -63,7 +63,7 @@ def _import(file: UserFile, data: Path | PostgresLocation) -> None:
             importing.import_users(file, bar.update)
 
 
-def _report(users: list[ListedUser], as_json: bool) -> None:
+def _report(users: list[ListedUser], data: Path | PostgresLocation, as_json: bool) -> None:
     rows = (
         (f"account:{user.id}", user.email, "existed" if user.exists else "created")
         for user in users
@@ -74,4 +74,5 @@ def _report(users: list[ListedUser], as_json: bool) -> None:
     else:
         say_table([name.upper() for name in _FIELDS], rows)
     existing = sum(user.exists for user in users)
-    remark(f"Created {counted(len(users) - existing, 'account')}; {existing:,} existed already.")
+    created = counted(len(users) - existing, "account")
+    remark(printable(f"Created {created} in {data}; {existing:,} existed already."))

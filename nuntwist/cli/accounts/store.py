@@ -55,9 +55,10 @@ def _data_directory() -> Path:
     is_served = bool(os.environ.get("NUN_DBS_DIR")) and os.path.isdir(directory)
     if not (os.environ.get("ACCOUNTS_DATA") or is_served):
         raise CliError(
-            "Set ACCOUNTS_DATA to the directory of the accounts server's data, or NUN_DBS_DIR to"
-            " that of a nun-db serve that has started with accounts. For accounts in PostgreSQL,"
-            " set NUN_OPLOG or ACCOUNTS_POSTGRES_URL."
+            "Set ACCOUNTS_DATA to the directory of the accounts server's data, which is"
+            " .nuntwist/accounts under nun-db dev. Or set NUN_DBS_DIR to that of a nun-db serve"
+            " that has started with accounts. For accounts in PostgreSQL, set NUN_OPLOG or"
+            " ACCOUNTS_POSTGRES_URL."
         )
     return directory
 

@@ -39,11 +39,13 @@ def run_import(run: Run, server: Server, monkeypatch: pytest.MonkeyPatch) -> Imp
     monkeypatch.setattr(store, "django_on", nullcontext)
     monkeypatch.setattr(server.module("database"), "set_up", lambda: None)
     monkeypatch.setattr(server.module("importing"), "BATCH_USERS", 2)
-    Path("accounts.sqlite3").touch()
+    data = Path("notes/.nuntwist/accounts")
+    data.mkdir(parents=True)
+    (data / "accounts.sqlite3").touch()
 
     def run_import(content: str | bytes, *options: str) -> Outcome:
         Path("users").write_bytes(content.encode() if isinstance(content, str) else content)
-        return run("accounts", "import", "users", *options, ACCOUNTS_DATA=".")
+        return run("accounts", "import", "users", *options, ACCOUNTS_DATA=str(data))
 
     return run_import
 
@@ -142,6 +144,7 @@ def test_each_bad_line_of_json_is_named(run_import: Import) -> None:
         ("email,password\nann@a.test,x", "remove the field 'password'"),
         ("email\nann@a.test".encode("utf-16"), "UTF-8"),
         ('{"users": [\n{}]}', "one JSON document"),
+        ("email,verified\nann@a.test,0", "no verified address"),
         ("email\na\nb\nc", "split"),
         pytest.param("a" * 20_000, "one user on each line", id="long"),
     ],
@@ -207,6 +210,7 @@ def write_exports(ann: str, ben: str) -> None:
         insert = "INSERT INTO users VALUES (:localId, :email, :emailVerified)"
         database.executemany(insert, users[:3])
         database.execute("CREATE TABLE posts AS SELECT 'p1' id, ? author, 'Hi' text", [ann])
+        database.execute("INSERT INTO posts VALUES ('p2', '', 'Without an author')")
 
 
 @pytest.mark.parametrize("source", [0, 1], ids=["Firebase", "PocketBase"])
