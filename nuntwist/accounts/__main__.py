@@ -9,7 +9,6 @@ import socket
 import sys
 import threading
 
-from nuntwist.accounts import outbox
 from nuntwist.accounts.config import AccountsStartError
 from nuntwist.accounts.server import serve
 
@@ -39,6 +38,5 @@ if __name__ == "__main__":
         serve(_report_ready, socket.socket(fileno=LISTENER))
     except AccountsStartError as error:
         sys.exit(str(error))
-    outbox.close()
     # All requests have finished, and unloading Django would only prolong a deployment.
     os._exit(0)

@@ -139,7 +139,7 @@ def read(environ: Mapping[str, str]) -> Config:
         # and must not be 0.
         mails_a_day=_count(given, "ACCOUNTS_MAILS_A_DAY", 2000, least=20),
         passwords=_is_on(given, "ACCOUNTS_PASSWORDS"),
-        sign_up=_sign_up(environ),
+        sign_up=sign_up_policy(environ),
     )
 
 
@@ -290,7 +290,8 @@ def _clients(given: Mapping[str, str]) -> dict[str, dict[str, str]]:
     return clients
 
 
-def _sign_up(environ: Mapping[str, str]) -> SignUpPolicy:
+def sign_up_policy(environ: Mapping[str, str]) -> SignUpPolicy:
+    """Return the value of ``ACCOUNTS_SIGN_UP``, or raise AccountsStartError."""
     # An empty value is refused, because a list of domains that got lost must not admit everybody.
     try:
         return SignUpPolicy.parse(environ.get("ACCOUNTS_SIGN_UP", "open"))

@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 UNAVAILABLE = (OperationalError, InterfaceError)
 """The errors of a database that is down, or too busy."""
+WRITE_QUEUE_SECONDS = 20
+"""How long a transaction waits for those of other threads."""
 _UNSTORABLE = re.compile(r"[\x00\ud800-\udfff]")
 _schema: AccountsSchema | None = settings.SCHEMA
 _session_locks: SessionLocks | None = settings.SESSION_LOCKS
@@ -97,14 +99,23 @@ def stored_secret() -> str:
 @contextmanager
 def write_transaction() -> Iterator[None]:
     """Run a ``with`` block as a transaction that excludes all others of its kind, in all
-    servers. It cannot be nested."""
+    servers. It cannot be nested.
+
+    :raises OperationalError: other transactions have taken too long.
+    """
     # The threads queue here, so that only one of them occupies a connection while it waits.
     release_connection()
-    with _writing, transaction.atomic():
-        if _schema is not None:
-            with connection.cursor() as cursor:
-                cursor.execute("SELECT pg_advisory_xact_lock(%s)", [_schema.lock_number("write")])
-        yield
+    if not _writing.acquire(timeout=WRITE_QUEUE_SECONDS):
+        raise OperationalError("another transaction, such as an import, takes too long")
+    try:
+        with transaction.atomic():
+            if _schema is not None:
+                lock_number = _schema.lock_number("write")
+                with connection.cursor() as cursor:
+                    cursor.execute("SELECT pg_advisory_xact_lock(%s)", [lock_number])
+            yield
+    finally:
+        _writing.release()
 
 
 @contextmanager

@@ -6,23 +6,29 @@ The queue is in memory. Every e-mail in it has passed the rate limits, which bou
 from __future__ import annotations
 
 import logging
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 
 from django.core.mail import EmailMessage
 
-SENDING_THREADS = 4
+SENDING_THREADS = 8
+STOP_SECONDS = 4
+"""How long a stop waits for queued e-mails. The process must exit before it is killed."""
+_unsent: set[Future[int]] = set()
 _senders = ThreadPoolExecutor(SENDING_THREADS, thread_name_prefix="outbox")
 _logger = logging.getLogger(__name__)
 
 
 def send_later(message: EmailMessage) -> None:
     """Queue an e-mail. If it cannot be sent, that is logged, and it is not tried again."""
+    sending = _senders.submit(message.send)
+    _unsent.add(sending)
+    sending.add_done_callback(_finish)
 
-    def log_outcome(sending: Future[int]) -> None:
-        if error := sending.exception():
-            log_failure(error)
 
-    _senders.submit(message.send).add_done_callback(log_outcome)
+def _finish(sending: Future[int]) -> None:
+    _unsent.remove(sending)
+    if not sending.cancelled() and (error := sending.exception()):
+        log_failure(error)
 
 
 def log_failure(error: BaseException) -> None:
@@ -31,5 +37,8 @@ def log_failure(error: BaseException) -> None:
 
 
 def close() -> None:
-    """Wait until the queued e-mails are sent. Python does this by itself at a normal exit."""
-    _senders.shutdown()
+    """Wait a short time for the queued e-mails, and then drop and log the rest."""
+    late = wait(_unsent.copy(), STOP_SECONDS).not_done
+    _senders.shutdown(wait=False, cancel_futures=True)
+    if late:
+        _logger.error("Codes not sent before the stop: %d. Their users must ask again.", len(late))

@@ -17,6 +17,7 @@ from django.core.wsgi import get_wsgi_application
 from django.db import Error
 from waitress.server import create_server
 
+from nuntwist.accounts import outbox
 from nuntwist.accounts.config import THREADS, AccountsStartError
 
 CLEAN_SECONDS = 60
@@ -47,6 +48,7 @@ def serve(on_ready: Callable[[], None], listener: socket.socket | None = None) -
         threading.Thread(target=_check_pool_forever, daemon=True).start()
     on_ready()
     server.run()
+    outbox.close()
     if settings.SCHEMA is None:
         database.close_pool()
 
@@ -83,6 +85,8 @@ def _listen(application: Any, address: str, listener: socket.socket | None) -> A
             **where,
             threads=THREADS,
             connection_limit=900,
+            # With the database's files, the descriptors can exceed the 1,024 that select allows.
+            asyncore_use_poll=True,
             # Connections beyond this backlog, or beyond the kernel's own limit, are dropped.
             backlog=65_535,
             max_request_header_size=32 << 10,

@@ -48,7 +48,13 @@ def import_users(file: str, as_json: bool) -> None:
             remark(printable(f"Line {line}: {parsed.errors[line]}"))
         bad_lines = counted(len(parsed.errors), "bad line")
         raise CliError(f"Nothing was imported: correct or remove the {bad_lines}.")
-    _report(parsed.users, data, as_json)
+    existing = sum(user.exists for user in parsed.users)
+    created = counted(len(parsed.users) - existing, "account")
+    try:
+        _print_users(parsed.users, as_json)
+    finally:
+        # The accounts exist even if the output cannot be written.
+        remark(printable(f"Created {created} in {data}; {existing:,} existed already."))
 
 
 def _import(file: UserFile, data: Path | PostgresLocation) -> None:
@@ -63,7 +69,7 @@ def _import(file: UserFile, data: Path | PostgresLocation) -> None:
             importing.import_users(file, bar.update)
 
 
-def _report(users: list[ListedUser], data: Path | PostgresLocation, as_json: bool) -> None:
+def _print_users(users: list[ListedUser], as_json: bool) -> None:
     rows = (
         (f"account:{user.id}", user.email, "existed" if user.exists else "created")
         for user in users
@@ -73,6 +79,3 @@ def _report(users: list[ListedUser], data: Path | PostgresLocation, as_json: boo
             say_json(dict(zip(_FIELDS, row, strict=True)))
     else:
         say_table([name.upper() for name in _FIELDS], rows)
-    existing = sum(user.exists for user in users)
-    created = counted(len(users) - existing, "account")
-    remark(printable(f"Created {created} in {data}; {existing:,} existed already."))

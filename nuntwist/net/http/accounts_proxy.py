@@ -4,7 +4,8 @@ The accounts server has few connections, and trusts ``X-Forwarded-For`` from any
 request is forwarded only when it is complete, with the client address that the node has determined,
 and its response is read at once, however slowly the client reads.
 
-Connections are reused. A request is never sent twice, because the server may have acted on it.
+Requests for tokens have their own queue, and reuse a few connections. A request is never sent
+twice, because the server may have acted on it.
 """
 
 from __future__ import annotations
@@ -32,10 +33,14 @@ from nuntwist.net.http.responses import refuse_for_now, respond
 from nuntwist.net.http.server import HttpRequest
 
 ACCOUNTS_ROOT: Final = b"/accounts/"
+TOKEN_PATH: Final = b"/accounts/token"
 MAX_BODY: Final = 16 << 10
 MAX_RESPONSE: Final = 1 << 20
-MAX_CONNECTIONS: Final = 112
-"""The connections to the accounts server: one for each thread, but few of the node's files."""
+TOKEN_CONNECTIONS: Final = 8
+"""Enough to keep the server busy. Waitress accepts one new connection in each round over its open
+ones, so many busy connections would keep forms and other workers out."""
+FORM_CONNECTIONS: Final = 104
+"""The connections for all other requests: one for each remaining thread of the server."""
 MAX_WAITING: Final = 2_000
 """Enough for a hall whose pages all ask for a token at the same moment."""
 TIMEOUT_SECONDS: Final = 60
@@ -65,12 +70,17 @@ class AccountsProxy:
 
     def __init__(self, endpoint: Any, clock: Any) -> None:
         pool = HTTPConnectionPool(clock)
-        pool.maxPersistentPerHost = MAX_CONNECTIONS
+        pool.maxPersistentPerHost = TOKEN_CONNECTIONS
         pool.cachedConnectionTimeout = IDLE_SECONDS
         pool.retryAutomatically = False
-        self._agent = ProxyAgent(endpoint, clock, pool)
+        timeout = (TIMEOUT_SECONDS, clock)
+        self._token_agent = ProxyAgent(endpoint, clock, pool)
+        self._token_limiter = FairLimiter(TOKEN_CONNECTIONS, MAX_WAITING, timeout)
+        # This agent reuses no connection. Waitress sends a body even for HEAD, which the next
+        # request would take for its response.
+        self._form_agent = ProxyAgent(endpoint, clock)
+        self._form_limiter = FairLimiter(FORM_CONNECTIONS, MAX_WAITING, timeout)
         self._clock = clock
-        self._limiter = FairLimiter(MAX_CONNECTIONS, MAX_WAITING, (TIMEOUT_SECONDS, clock))
 
     def render(self, request: HttpRequest, peer: str) -> int:
         """Forward a request from the client address ``peer``, and send the response later."""
@@ -81,6 +91,9 @@ class AccountsProxy:
 
     async def _forward(self, request: HttpRequest, peer: str) -> None:
         policy = request.channel.site.policy
+        is_token = request.method == b"POST" and request.path == TOKEN_PATH
+        agent = self._token_agent if is_token else self._form_agent
+        limiter = self._token_limiter if is_token else self._form_limiter
         # Twisted's server accepts some bytes in a URL that its client refuses to send.
         target = quote_from_bytes(request.target, string.punctuation).encode()
         headers = _forwarded_headers(request, peer)
@@ -92,16 +105,14 @@ class AccountsProxy:
 
         def start() -> Deferred[_Response | None]:
             producer = _RequestBody(body) if body else None
-            sent: Deferred[IResponse] = self._agent.request(
-                request.method, target, headers, producer
-            )
+            sent: Deferred[IResponse] = agent.request(request.method, target, headers, producer)
             exchange = sent.addCallback(_read_body)
             exchange.addTimeout(TIMEOUT_SECONDS, self._clock, _raise_timeout)
             # A server that hangs is reported even if the client has given up.
             return exchange.addErrback(report)
 
         try:
-            response = await self._limiter.run(address_of(peer), start)
+            response = await limiter.run(address_of(peer), start)
         except CancelledError:
             # The client has disconnected.
             return
@@ -192,9 +203,6 @@ def _forwarded_headers(request: HttpRequest, peer: str) -> Headers:
         if values := request.requestHeaders.getRawHeaders(name):
             separator = b"; " if name == b"cookie" else b", "
             headers[name] = [separator.join(values)]
-    if request.method == b"HEAD":
-        # Waitress sends a body even for HEAD, which the next request would take for its response.
-        headers[b"connection"] = [b"close"]
     return Headers(headers)
 
 

@@ -176,8 +176,8 @@ def test_a_class_queues_in_order_and_a_newcomer_replaces_its_last_request(server
     assert [number for number, has_slot in outcomes if has_slot] == [*range(39), 41]
 
 
-def test_queued_requests_leave_connections_of_the_node_for_tokens() -> None:
-    assert accounts_proxy.MAX_CONNECTIONS >= config.THREADS
+def test_each_connection_of_a_node_has_a_thread() -> None:
+    assert accounts_proxy.FORM_CONNECTIONS + accounts_proxy.TOKEN_CONNECTIONS == config.THREADS
 
 
 def test_a_guess_blocks_only_its_own_session(
@@ -288,3 +288,11 @@ def test_a_flood_of_one_client_does_not_reach_django(server: Server) -> None:
     assert "Too many requests" in json.loads(tokens[-1])["error"]
     server.advance(minutes=1)
     assert body("2001:db8::1", "/accounts/token") == b"served"
+
+
+def test_a_sign_in_does_not_queue_behind_a_blocked_writer_for_ever(server: Server) -> None:
+    database = server.module("database")
+    server.monkeypatch.setattr(database, "WRITE_QUEUE_SECONDS", 0)
+    with database.write_transaction():
+        assert Browser("10.0.0.1").ask("ann@a.test").status_code == 503
+    assert Browser("10.0.0.1").ask("ann@a.test").status_code == 302

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -275,3 +276,20 @@ def test_the_examples_of_the_guide(server: Server, capsys: pytest.CaptureFixture
     assert "Sign-up is by invitation only." in browser.get(LOGIN).text
     allow(server, domains.removeprefix("ACCOUNTS_SIGN_UP="))
     assert browser.ask("eve@example.com").text.count(refusal) == 1
+
+
+def test_a_stop_drops_and_counts_the_codes_that_are_still_queued(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    message = mock.Mock()
+    is_free = threading.Event()
+    with ThreadPoolExecutor(1) as senders:
+        monkeypatch.setattr(outbox, "_senders", senders)
+        monkeypatch.setattr(outbox, "STOP_SECONDS", 0)
+        senders.submit(is_free.wait)
+        for _ in range(3):
+            outbox.send_later(message)
+        outbox.close()
+        is_free.set()
+    assert not message.send.called
+    assert caplog.messages == ["Codes not sent before the stop: 3. Their users must ask again."]

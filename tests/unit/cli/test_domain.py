@@ -106,3 +106,15 @@ def test_missing_rules_a_bad_database_name_or_a_bad_output_path_are_refused(run:
     Path("rules.toml").write_text(ACCOUNTS)
     is_refused(run("domain", "a.example", "--db", "$(reboot)"), "name of the database")
     is_refused(run("domain", "a.example", "--output", "rules.toml/out"), "cannot be written")
+
+
+@pytest.mark.parametrize("value", ["closed", "a.example, b.example"])
+def test_the_server_gets_the_sign_up_setting_of_the_application(run: Run, value: str) -> None:
+    Path("app").mkdir()
+    Path("app/rules.toml").write_text(ACCOUNTS)
+    Path("app/.env").write_text("ACCOUNTS_SIGN_UP=closd\n")
+    is_refused(run("domain", "a.example", "app"), "'closd' is not a domain")
+    Path("app/.env").write_text(f"ACCOUNTS_SIGN_UP={value}\n")
+    assert run("domain", "a.example", "app").status == 0
+    settings = files_of("app" / OUTPUT)["accounts.env"]
+    assert f"\nACCOUNTS_SIGN_UP={value.replace(' ', '')}\n" in settings

@@ -131,13 +131,13 @@ def test_a_hall_gets_its_tokens_at_once_and_does_not_delay_another_address(site:
 
 
 def test_a_request_whose_client_has_left_counts_only_if_it_was_forwarded(site: Site) -> None:
-    for client in [site.post() for _ in range(proxy.MAX_CONNECTIONS)]:
+    for client in [site.post() for _ in range(proxy.TOKEN_CONNECTIONS)]:
         client.close()
     site.node.clock.advance(2)
     waiting = site.post()
-    assert len(site.upstream) == proxy.MAX_CONNECTIONS // 2
+    assert len(site.upstream) == proxy.TOKEN_CONNECTIONS // 2
     site.node.clock.advance(2 * proxy.TIMEOUT_SECONDS)
-    assert len(site.upstream) == proxy.MAX_CONNECTIONS // 2 + 1
+    assert len(site.upstream) == proxy.TOKEN_CONNECTIONS // 2 + 1
     assert b" 502 " in waiting.taken()
     assert site.node.node.counters.accounts_failed == len(site.upstream)
     assert all(connection.closed for connection in site.upstream)
@@ -164,11 +164,10 @@ def test_a_connection_that_the_server_has_closed_is_not_reused(site: Site) -> No
         assert b" 200 " in client.taken()
 
 
-@pytest.mark.parametrize("method", ["GET", "POST"])
-def test_a_request_on_a_reused_connection_is_never_sent_twice(site: Site, method: str) -> None:
+def test_a_request_on_a_reused_connection_is_never_sent_twice(site: Site) -> None:
     site.post()
     site.upstream[0].deliver(KEEP_ALIVE)
-    client = site.post(method=method)
+    client = site.post()
     site.upstream.pop().close()
     assert b" 502 " in client.taken()
     assert not site.upstream
@@ -207,3 +206,15 @@ def test_a_response_that_stalls_times_out_and_loses_its_connection(site: Site, s
 def test_an_odd_url_is_left_to_the_accounts_server(site: Site, path: bytes, sent: bytes) -> None:
     Connection(site.node, site.http).deliver(b"GET /accounts/%b HTTP/1.1\r\n\r\n" % path)
     assert site.upstream[0].taken().startswith(b"GET /accounts/%b HTTP" % sent)
+
+
+@pytest.mark.parametrize(("crowd", "other"), [("GET", "POST"), ("POST", "GET")])
+def test_tokens_and_other_requests_do_not_wait_for_each_other(
+    site: Site, crowd: str, other: str
+) -> None:
+    site.node.policy.trusted = TrustedProxies([SENDER])
+    for number in range(200):
+        site.post(f"X-Forwarded-For: 10.0.0.{number}", crowd)
+    assert len(site.upstream) == {"POST": 8, "GET": 104}[crowd]
+    site.post(method=other)
+    assert site.upstream[-1].taken().startswith(other.encode())
