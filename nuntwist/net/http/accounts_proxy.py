@@ -14,7 +14,7 @@ import string
 from typing import Any, Final, NoReturn
 from urllib.parse import quote_from_bytes, urlsplit
 
-from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
 from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
@@ -105,7 +105,9 @@ class AccountsProxy:
 
         def start() -> Deferred[_Response | None]:
             producer = _RequestBody(body) if body else None
-            sent: Deferred[IResponse] = agent.request(request.method, target, headers, producer)
+            sent: Deferred[IResponse] = maybeDeferred(
+                agent.request, request.method, target, headers, producer
+            )
             exchange = sent.addCallback(_read_body)
             exchange.addTimeout(TIMEOUT_SECONDS, self._clock, _raise_timeout)
             # A server that hangs is reported even if the client has given up.

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, succeed
@@ -139,13 +140,13 @@ def routes(running: Running) -> Send:
 def accounts(running: Running) -> Send:
     def connect(factory: Any) -> Deferred[Any]:
         server = Connection(node, factory)
-        server.deliver(b"HTTP/1.0 200 OK\r\n\r\n")
-        hold(running, server.close)
+        response = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+        hold(running, partial(server.deliver, response))
         return succeed(server.protocol)
 
     node = MemoryNode()
     node.policy.trusted = TrustedProxies(["192.168.1.1"])
-    node.site.resource._accounts = AccountsProxy(SimpleNamespace(connect=connect), node.clock)
+    node.site.resource._accounts = AccountsProxy(Mock(connect=connect), node.clock)
     return lambda address: Client(node, "POST /accounts/token", address=address)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
@@ -218,3 +219,8 @@ def test_tokens_and_other_requests_do_not_wait_for_each_other(
     assert len(site.upstream) == {"POST": 8, "GET": 104}[crowd]
     site.post(method=other)
     assert site.upstream[-1].taken().startswith(other.encode())
+
+
+def test_an_exception_before_the_request_is_sent_becomes_502(site: Site) -> None:
+    with mock.patch.object(site, "connect", side_effect=OSError):
+        assert b" 502 " in site.post().taken()
