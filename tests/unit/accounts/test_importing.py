@@ -215,14 +215,14 @@ def write_exports(ann: str, ben: str) -> None:
 
 @pytest.mark.parametrize("source", [0, 1], ids=["Firebase", "PocketBase"])
 def test_the_programs_of_the_guide_convert_an_export(run_import: Import, source: int) -> None:
-    (expected,) = blocks(GUIDE, "csv")
+    expected, printed = blocks(GUIDE, "text")
     ann, ben = (line.split(",")[1] for line in expected.splitlines()[1:])
     write_exports(ann, ben)
     for program in blocks(GUIDE, "python")[source::2]:
         exec(program, {"__name__": "__main__"})
     assert Path("users.csv").read_text() == expected
     outcome = run_import(Path("users.csv").read_bytes())
-    assert (outcome.out + outcome.err).endswith(blocks(GUIDE, "text")[0])
+    assert (outcome.out + outcome.err).endswith(printed)
     (entry,) = read_lines(Path("data.jsonl").read_bytes().splitlines())
     post = json.loads(line_of(entry))
     assert post["key"] == f"posts/account:{ann}/p1"
