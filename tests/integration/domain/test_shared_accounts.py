@@ -282,7 +282,7 @@ def test_the_commands_work_on_postgres_and_a_backup_moves_in_both_directions(
     code = waiting.ask("waiting@a.test")
     lines = f"email,id\nimported@a.test,{longest_id}\nwaiting@a.test,7\nbob@a.test,\n"
     output = nun_db("accounts", "import", "-", text=lines, **first)[1]
-    assert "Created 2 accounts; 1 existed" in output
+    assert re.search(r"Created 2 accounts in the schema .*; 1 existed", output)
     waiting.submit(CODE, code=code)
     assert waiting.grant()["user"] == "account:7"
     listed = nun_db("accounts", "list", "--json", **first)[1]

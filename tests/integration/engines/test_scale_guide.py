@@ -63,7 +63,9 @@ def test_a_node_without_a_disk_starts_from_a_checkpoint(engine: str, tmp_path: P
         second = primary(stack, engine, tmp_path / "second")
         with connect(url(second), "d", token="tok") as db:
             assert [db.get(key) for key in ("early", "large", "late")] == [1, "3" * 900_000, 2]
-        assert "loads a checkpoint: the engine has trimmed" in second.log
+        wait_until(
+            lambda: "loads a checkpoint: the engine has trimmed" in second.log, "the log line"
+        )
         no_trace_of_trouble(first.log + second.log)
 
 

@@ -23,6 +23,7 @@ from tests.support.processes.harness import (
     Lines,
     no_trace_of_trouble,
     read_to_end,
+    wait_until,
 )
 from tests.support.processes.wire import Wire
 
@@ -90,6 +91,7 @@ def test_silent_connections_are_evicted_to_admit_other_addresses(
     assert state["counters"]["evicted"] == 1
     assert state["counters"]["idle_http_closed"] == 1
     wait_for_close(probe)
+    wait_until(lambda: "closed to make room" in node.log, "the warning")
     assert node.log.count("closed to make room") == 1
     assert f"{CROWD}, which had 4" in node.log
     no_trace_of_trouble(node.log)

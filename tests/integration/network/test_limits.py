@@ -118,6 +118,7 @@ def test_failed_logins_delay_only_their_own_address(start: Start) -> None:
         assert time.monotonic() - began < LIMIT / 2
     for client in guessing:
         client.close()
+    wait_until(lambda: "logins in a row failed from the address" in node.log, "the warning")
     assert node.log.count("logins in a row failed from the address") == 1
 
 

@@ -225,7 +225,7 @@ def test_a_segfault_fails_only_its_own_job(node: Process, db: Database) -> None:
     wait_until(lambda: [job["state"] for job in admin(node).jobs("app")] == ["failed"], "the end")
     assert db.get("crashes") == 3
     assert db.get("finished")
-    assert " in segfault\n" in node.log
+    wait_until(lambda: " in segfault\n" in node.log, "the log line")
 
 
 def test_a_timeout_ends_its_subprocess_and_no_other_run(node: Process, db: Database) -> None:

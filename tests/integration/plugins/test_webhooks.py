@@ -114,6 +114,7 @@ def test_a_webhook_is_retried_and_resumes_after_a_restart(
         receiver.status = 204
         assert receiver.next() == ({"a": 1}, [], False)
         receiver.wait_until_stored(node)
+        wait_until(lambda: "WEBHOOK_URL has not answered" in node.log, "the warning")
         assert node.log.count("WEBHOOK_URL has not answered") == 1
         receiver.status = None
         node.post("use-db d tok;set b 2;remove a")

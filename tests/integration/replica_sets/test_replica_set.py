@@ -168,7 +168,9 @@ def test_a_node_that_joins_late_gets_a_full_sync(nodes: Nodes) -> None:
     late = nodes.admin(2, "use-db d t")
     assert late.ask("get k2999") == [b"value " + b"x" * 200 + b"\n", b"ok \n"]
     assert late.ask("get last") == [b"value 1\n", b"ok \n"]
-    assert "full sync from the primary has started" in nodes.processes[2].log
+    wait_until(
+        lambda: "full sync from the primary has started" in nodes.processes[2].log, "the log line"
+    )
     admin.ask("set last 2")
     nodes.wait_until_equal()
     nodes.kill(2)

@@ -454,7 +454,7 @@ def test_a_full_disk_refuses_writes_while_reads_and_watches_continue(
             line = watcher.line()
             received += b"" if b"$connections" in line else line
         assert received == b"changed k after\nchanged-version k 1 after\n"
-        assert "No space left on device" in node.log
+        wait_until(lambda: "No space left on device" in node.log, "the log line")
         assert "Traceback" not in node.log
         held = contents(node)
         assert node.stop() == 0
