@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IHalfCloseableProtocol, IHandshakeListener, IProtocol
 from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.protocols.tls import TLSMemoryBIOProtocol
@@ -281,8 +282,10 @@ class TcpFactory(Factory):
     def buildProtocol(self, addr: Any) -> TcpProtocol:
         return TcpProtocol(self)
 
-    def finish_all(self) -> None:
-        """Let all connections finish the commands already received, then close them."""
-        for protocol in tuple(self.clients):
-            protocol.session.input.pause_reading()
-            self.pipeline.connections.finish(protocol.session)
+    def finish_all(self) -> Deferred[None]:
+        """Let all connections finish the commands already received, then close them.
+
+        :return: fires when those without a running command are closing.
+        """
+        sessions = [protocol.session for protocol in self.clients]
+        return Deferred.fromCoroutine(self.pipeline.connections.finish_all(sessions))

@@ -24,11 +24,8 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
-import struct
-import sys
 from collections import OrderedDict
 from collections.abc import Callable
-from itertools import takewhile
 from typing import Any, Final
 
 from twisted.protocols.tls import TLSMemoryBIOProtocol
@@ -50,11 +47,6 @@ PAUSED_DOWNLOAD_SECONDS: Final = 600.0
 """How long a client may read nothing of a file. A proxy's buffers can hide minutes of reading."""
 LINGER_SECONDS: Final = 1.0
 """How long the node keeps reading from a connection after half-closing it."""
-SETTLED_MS: Final = 200
-"""A stopping node ends the lingering early if a connection has carried no data for this long."""
-_TCP_INFO: Final = struct.Struct("=24xI16xI4xI88xI")
-"""Linux's ``tcpi_unacked``, ``tcpi_last_data_sent``, ``tcpi_last_data_recv`` and
-``tcpi_notsent_bytes``."""
 CLOSING_SECONDS: Final = 15.0
 """How long a closing connection is kept while the client reads none of the remaining output."""
 KEEP_ALIVE: Final = (
@@ -170,12 +162,15 @@ class Closing:
         if self._progress.pop(transport, None) is not None:
             self._timeout.cancel(transport)
 
-    def close_settled(self) -> None:
-        """Stop lingering for silent clients that have received all output. A stopping node calls
-        this repeatedly. It has to wait for every connection, so the search ends at the first one
-        that needs more time."""
-        for transport in list(takewhile(_is_settled, self._progress)):
-            below_tls(transport).loseConnection()
+    def leave_to_exit(self) -> None:
+        """Stop polling the remaining connections, because the process is about to exit. The kernel
+        then closes them, which is much faster than the reactor's cleanup of each connection."""
+        for transport in tuple(self._progress):
+            below = below_tls(transport)
+            if hasattr(below, "stopReading") and not unsent_bytes(transport):
+                below.stopReading()
+                below.stopWriting()
+                self.gone(transport)
 
     def stop(self) -> None:
         """Stop waiting for connections to close."""
@@ -255,23 +250,6 @@ def is_quiet(transport: Any) -> bool:
     poller = select.poll()
     poller.register(below.getHandle(), select.POLLOUT)
     return bool(poller.poll(0))
-
-
-def _is_settled(transport: Any) -> bool:
-    """Whether the client has acknowledged all output, and both sides have been silent for
-    ``SETTLED_MS``. False if the system cannot tell."""
-    below = below_tls(transport)
-    option = getattr(socket, "TCP_INFO", None) if sys.platform == "linux" else None
-    if not (option and hasattr(below, "getHandle") and below.connected):
-        return False
-    try:
-        info = below.getHandle().getsockopt(socket.IPPROTO_TCP, option, _TCP_INFO.size)
-        unacknowledged, sent_ms_ago, received_ms_ago, unsent = _TCP_INFO.unpack(info)
-    except (OSError, struct.error):
-        return False
-    if unacknowledged or unsent or min(sent_ms_ago, received_ms_ago) < SETTLED_MS:
-        return False
-    return is_quiet(transport)
 
 
 def set_socket_options(transport: Any, vanished_ms: int = VANISHED_MS) -> None:

@@ -20,6 +20,7 @@ from typing import Any, Final
 from autobahn.twisted.websocket import WebSocketServerFactory, WebSocketServerProtocol
 from autobahn.websocket.types import ConnectionDeny, ConnectionRequest
 from OpenSSL import SSL
+from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionLost
 from twisted.internet.interfaces import ISSLTransport
 from twisted.internet.protocol import connectionDone
@@ -65,6 +66,7 @@ PING: Final = b"\x89\x00"
 PONG_HEAD: Final = b"\x8a\x80"
 """A client's response to ``PING``, without the four bytes of its mask."""
 MESSAGE_TOO_SLOW: Final = b"a message that has begun must end within %d s"
+STOPPING: Final = b"the node is stopping"
 JSON_PROTOCOL: Final = "nuntwist.v1"
 """The subprotocol of the JSON dialect."""
 JSON_PATH: Final = "/v1/ws"
@@ -144,6 +146,9 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         :return: the bytes that followed the request, if the upgrade was accepted.
         """
         if self._is_refused:
+            return b""
+        if self.factory.is_stopping:
+            self.refuse(b"503 Service Unavailable", STOPPING + b"\n")
             return b""
         if not self.data and data.startswith(TLS_RECORD):
             peer = f"{peer_name(self.transport)} (WebSocket)"
@@ -487,6 +492,11 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         super().sendCloseFrame(code, reasonUtf8, isReply)
         self._policy.closing.watch(self.transport)
 
+    def sendData(self, data: bytes, sync: bool = False, chopsize: int | None = None) -> None:
+        """Write a handshake or a control frame. Autobahn would also format a debug message, which
+        takes a sixth of the time to close a session. Only its tests use the other arguments."""
+        self.transport.write(data)
+
     def dropConnection(self, abort: bool = False) -> None:
         """Close after the buffered output has been sent, or immediately if ``abort`` is true."""
         super().dropConnection(abort)
@@ -533,7 +543,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         if self._peer_close is not None:
             super().onCloseFrame(*self._peer_close)
             return
-        farewell = b"the node is stopping"
+        farewell = STOPPING
         if self.session is not None and self.session.status.close_reason is not None:
             farewell = self.session.status.close_reason
             if self._json is not None:
@@ -575,6 +585,7 @@ class WebSocketFactory(WebSocketServerFactory):
         admin credentials.
     :param compression: whether to accept offers of ``permessage-deflate``.
     :ivar clients: the connections that are past their handshake.
+    :ivar is_stopping: whether the node is stopping, so that handshakes are refused.
     """
 
     noisy = False
@@ -596,13 +607,16 @@ class WebSocketFactory(WebSocketServerFactory):
         self.policy = policy
         self.origins = Origins(origins, local_only)
         self.compression = compression
+        self.is_stopping = False
         # Use a dict as an ordered set, so that simulations close connections in a fixed order.
         self.clients: dict[WebSocketProtocol, None] = {}
         self.protocol = _configured_protocol(pipeline.limits.line)
 
-    def finish_all(self) -> None:
-        """Finish the received commands of every connection, then close it with a close frame."""
-        for protocol in tuple(self.clients):
-            if protocol.session is not None:
-                protocol.session.input.pause_reading()
-                self.pipeline.connections.finish(protocol.session)
+    def finish_all(self) -> Deferred[None]:
+        """Finish the received commands of every connection, then close it with a close frame.
+
+        :return: fires when those without a running command have been sent that frame.
+        """
+        self.is_stopping = True
+        sessions = [protocol.session for protocol in self.clients if protocol.session is not None]
+        return Deferred.fromCoroutine(self.pipeline.connections.finish_all(sessions))

@@ -17,6 +17,7 @@ In reading order:
 
 - ``service`` runs the life cycle; ``program`` adds signals and systemd for ``twistd nundb``.
 - ``data_loading`` is the step that recovers; ``thread_pools`` run what would block the reactor.
+- ``client_ports`` opens the ports, and disconnects their clients at the stop.
 - ``fatal_errors`` ends the process if the log or the state can no longer be trusted.
 - ``process_setup`` keeps an application's threads and forks from delaying the exit, and
   ``resolver`` from delaying name resolution.

@@ -34,7 +34,9 @@ class NodeProgram(NodeService):
             signal.signal(number, self._stop_on_signal)
         signal.signal(signal.SIGHUP, self._reload_on_signal)
         super()._ready()
-        self._ready_notice.ready.addCallback(lambda _: notify.notify_parent(self._http_addresses))
+        self._ready_notice.ready.addCallback(
+            lambda _: notify.notify_parent(self._ports.http_addresses)
+        )
 
     def _notify(self, state: bytes) -> None:
         notify.notify(state, os.environ)

@@ -118,7 +118,7 @@ class RestoreNode(NodeService):
             unload(database)
             # The old credentials stay in memory until the commit; do not count them in the limit.
             database.usage.move_to(Memory())
-        return self._http_addresses[0]
+        return self._ports.http_addresses[0]
 
 
 def _print_error(event: LogEvent) -> None:

@@ -10,6 +10,7 @@ has these steps:
   sends the last responses, closes WebSockets with a close frame, takes a snapshot and closes the
   log.
 
+:mod:`nuntwist.server.client_ports` opens the ports, and disconnects their clients at the stop.
 :mod:`nuntwist.server.program` adds process-wide behaviour, such as signal handlers.
 """
 
@@ -29,11 +30,9 @@ from typing import Any
 from twisted.application.service import MultiService, Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succeed
 from twisted.internet.protocol import Factory
-from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
-from nuntwist.base.addresses import PROXIED, listening_name
 from nuntwist.base.heap import freeze_heap, tune_heap
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
@@ -52,7 +51,6 @@ from nuntwist.errors import (
     CorruptData,
     StartError,
     damaged_file,
-    reason_of,
 )
 from nuntwist.files.stores import open_store
 from nuntwist.files.transfers import FILE_THREADS
@@ -60,15 +58,8 @@ from nuntwist.interfaces import Engine, IOplog
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.fast_reactor import fast_loop
-from nuntwist.net.http.accounts_proxy import accounts_proxy
-from nuntwist.net.http.monitoring import Monitoring, host_metrics
-from nuntwist.net.http.router import HttpResource
-from nuntwist.net.http.server import HttpSite
-from nuntwist.net.listeners import Listeners, share_port
+from nuntwist.net.listeners import share_port
 from nuntwist.net.reserved_ports import ReservedPort, reserve_ports
-from nuntwist.net.tcp import TcpFactory
-from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, read_context
-from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.writes.conflicts import DecidedConflicts
@@ -80,6 +71,7 @@ from nuntwist.server.app_folder import (
 )
 from nuntwist.server.app_process.setup import AppSetup, set_up_app
 from nuntwist.server.children.record import ChildrenRecord, write_record
+from nuntwist.server.client_ports import ClientPorts, check_keys_for_workers
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
 from nuntwist.server.data_loading import accept_loss, accept_torn_write, load_data
 from nuntwist.server.deleted_files import DeletedFiles
@@ -132,8 +124,6 @@ flushing the log."""
 TICK_SECONDS = 1.0
 """The interval of ``oplog.tick``, which does the log's periodic work, such as flushing."""
 STANDARD_ERROR = 2
-GRACE_SECONDS = 5.0
-"""How long a stopping node waits for clients to read their last responses, in seconds."""
 
 
 def _check_embedded_settings(config: NodeConfig) -> None:
@@ -151,20 +141,6 @@ def _check_embedded_settings(config: NodeConfig) -> None:
                 f"An embedded node cannot apply {name}, because logging and signals belong to your"
                 " program: remove the setting, or build the node with make_tac_service."
             )
-
-
-def _check_keys_for_workers(config: NodeConfig) -> None:
-    """Raise StartError if workers, which never have twistd's privileges, cannot read a TLS key."""
-    for endpoint in (*config.websocket_endpoints, *config.http_endpoints):
-        below = endpoint.removeprefix(PROXIED)
-        if below.startswith("ssl:"):
-            try:
-                read_context(below)
-            except ENDPOINT_ERRORS as error:
-                raise StartError(
-                    f"Workers cannot listen on {endpoint}: {reason_of(error)}. Let the node's user"
-                    " read the key and the certificate."
-                ) from None
 
 
 class NodeService(MultiService):
@@ -190,6 +166,10 @@ class NodeService(MultiService):
     """Whether the node may tune the garbage collector, the reactor and the limit of open files,
     and may handle signals."""
     _is_worker = False
+    _is_open = False
+    """Whether the data directory and the ports are open."""
+    _started = False
+    """Whether the node accepts requests from its own process."""
     _creates_database = False
     """Whether a deployment creates the application's database if it is missing."""
     _deployment: Deployment | None = None
@@ -219,7 +199,6 @@ class NodeService(MultiService):
         self._reactor = reactor
         self._clock = MonotonicClock(reactor)
         self._fast_loop = fast_loop(reactor, self._clock) if self._owns_process else None
-        self._is_open = self._started = False
         self._reserved_ports: dict[str, ReservedPort] = {}
         self._had_privileged_start = False
 
@@ -476,101 +455,35 @@ class NodeService(MultiService):
         )
 
     def _listen(self) -> None:
-        pipeline = self.node.pipeline
         config = self.config
-        certificates = self._certificates = Certificates(self._clock, config.peer_ca)
-        certificates.check_authority()
         connections = allowed_connections(
             config, self._budget, self._reactor, may_raise=self._owns_process
         )
         settings = policy_settings(config, self._budget, connections)
-        policy = self._policy = ConnectionPolicy(
+        self._policy = ConnectionPolicy(
             self.node.counters, self._clock, settings, self.node.client_memory
         )
-        listeners = self._listeners = Listeners(self._reactor, policy, certificates, config.peer_ca)
-        self._add(listeners)
-        # The ports must also be closed if the start fails.
-        self._closing.callback(listeners.stopService)
-        peers = self._replicas.accept_peer
-        self._lines = TcpFactory(pipeline, policy, peers, bool(config.peer_ca))
-        allowed = config.allowed_origins
-        local_only = not config.credentials_configured
-        self._frames = WebSocketFactory(
-            pipeline,
-            policy,
-            self._clock,
-            origins=allowed,
-            local_only=local_only,
-            compression=config.websocket_compression == "on",
-        )
-        monitoring = self._monitoring = Monitoring(
-            lambda: self.node.replica_set,
-            self.node.catalogue,
-            self._lines,
-            self._frames,
-            self.node.links.reports,
-            host=lambda: host_metrics(config.dbs_dir, certificates.expiries()),
-            jobs=self.node.jobs.summaries,
+        self._ports = ClientPorts(
+            config,
+            self.node,
+            self._policy,
+            accept_peer=self._replicas.accept_peer,
             why_not_ready=self._why_not_ready,
+            reactor=self._reactor,
+            clock=self._clock,
+            logger=self._logger,
         )
-        responses = HttpResource(
-            pipeline,
-            allowed,
-            monitoring.by_path,
-            os.path.abspath(config.public_dir) if config.app else config.public_dir,
-            local_only,
-            self.node.routes,
-            config.route_hosts,
-            self.node.files,
-            accounts_proxy(config, self._reactor, self._clock),
-        )
-        self._rest = responses.rest
-        self._site = HttpSite(
-            responses, policy, self._clock, config.max_body, pipeline, responses.route_limit
-        )
-        self._site.frames = self._frames
-        figures = HttpSite(monitoring, policy, self._clock, 0, pipeline)
-        self._open_ports(listeners, responses, figures)
-
-    def _open_ports(self, listeners: Listeners, responses: HttpResource, figures: HttpSite) -> None:
-        config = self.config
-        plan = (
-            ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._lines),
-            ("WebSocket", "NUN_WS_ADDR", config.websocket_endpoints, self._frames),
-            ("HTTP", "NUN_HTTP_ADDR", config.http_endpoints, self._site),
-            ("metrics", "NUN_METRICS_ADDR", config.metrics_endpoints, figures),
-        )
-        self._shared_ports: list[Any] = []
-        self._http_addresses: list[str] = []
-        for what, variable, endpoints, factory in plan:
-            spare = what in ("TCP", "metrics")
-            for endpoint in endpoints:
-                handed = next(self._inherited, None)
-                reserved = self._reserved_ports.pop(endpoint, None)
-                port = listeners.listen(
-                    endpoint, factory, variable, spare, what == "TCP", handed, reserved
-                )
-                if what in ("WebSocket", "HTTP"):
-                    self._shared_ports.append(port)
-                if what == "HTTP":
-                    self._http_addresses.append(listening_name(port))
-                self._logger.info(
-                    "listening for {what} on {address}", what=what, address=listening_name(port)
-                )
-                number = getattr(port.getHost(), "port", None)
-                if what == "HTTP" and number is not None:
-                    for origins in (self._frames.origins, responses.origins):
-                        origins.own_ports.add(number)
-                    is_local = listening_name(port).startswith(("127.0.0.1:", "0.0.0.0:"))
-                    if is_local and endpoint.startswith("tcp"):
-                        self._logger.info("open http://127.0.0.1:{port}/", port=number)
+        self._add(self._ports.listeners)
+        # The ports must also be closed if the start fails.
+        self._closing.callback(self._ports.listeners.stopService)
+        self._ports.listen(self._inherited, self._reserved_ports)
 
     def _plan_workers(self) -> None:
         config = self._app.config
         node = self.node
         if config.workers == 1:
             return
-        _check_keys_for_workers(config)
+        check_keys_for_workers(config)
         accept = self._replicas.accept_worker
         if accept is None:
             is_member = config.role == "member" and not config.oplog_url
@@ -590,7 +503,7 @@ class NodeService(MultiService):
         self._closing.callback(os.close, load_file)
         loads = LoadTable(load_file)
         self._balance_ports(loads, MAIN_PROCESS)
-        sockets = [share_port(port) for port in self._shared_ports]
+        sockets = [share_port(port) for port in self._ports.shared]
         self._workers = Workers(
             count=config.workers - 1,
             plan=WorkerPlan(
@@ -600,13 +513,13 @@ class NodeService(MultiService):
             on_exit=loads.withdraw,
             run_operation=partial(run_relayed, node),
             summarize=partial(summarize, node),
-            own_metrics=self._monitoring.families,
+            own_metrics=self._ports.monitoring.families,
             why_not_ready=self._why_not_ready,
             reactor=self._reactor,
             clock=self._clock,
         )
         self._add(self._workers)
-        self._monitoring.gather = self._workers.metrics
+        self._ports.monitoring.gather = self._workers.metrics
         node.workers = self._workers.views
         clean_workers_too(node, self._workers.clean)
         FreshSessions(node.pipeline, node.info)
@@ -623,7 +536,7 @@ class NodeService(MultiService):
         self._add(balancer)
         if self._is_worker:
             balancer.report_missed_links(self.node.registry)
-        for port in self._shared_ports:
+        for port in self._ports.shared:
             port.balance(balancer.allowance, self._clock)
 
     def _add_timers(self) -> None:
@@ -638,7 +551,7 @@ class NodeService(MultiService):
         self._closing.callback(clock.stop)
         self._add(self._schedule)
         self._add(slow_steps)
-        self._add(self._certificates)
+        self._add(self._ports.certificates)
         self._add(DeletedFiles(self._oplog, self._files, self.config.dbs_dir, clock))
         self._add(DecidedConflicts(node.writer, node.journal, node.catalogue, clock))
         self._add(Timer(clock, TICK_SECONDS, self._oplog.tick))
@@ -714,7 +627,7 @@ class NodeService(MultiService):
 
     def reload_certificates(self) -> None:
         """Read the TLS keys and certificates of a running node again, for new connections."""
-        self._certificates.reload()
+        self._ports.certificates.reload()
         if self._workers is not None:
             self._workers.reload_certificates()
 
@@ -731,6 +644,7 @@ class NodeService(MultiService):
         return Deferred.fromCoroutine(self._stop()) if was_running else succeed(None)
 
     async def _stop(self) -> None:
+        stop_began = self._clock.seconds()
         if isinstance(self._storage, DiskStorage):
             self._storage.begin_stop(time.monotonic)
         supervisor = self._app.supervisor
@@ -741,12 +655,13 @@ class NodeService(MultiService):
         stopped_later = self._stopped_later()
         children = [child for child in reversed(self.services) if child not in stopped_later]
         await DeferredList([maybeDeferred(child.stopService) for child in children])
-        self._is_open = self._started = False
+        self._is_open = False
+        self._started = False
         # Hand over before the clients are disconnected, so that they find a primary elsewhere.
         self.node.replica_set.impose(Obstacle("this node is stopping"))
         await self._replicas.hand_over()
         # Pending requests, including those of workers, need the node's parts and replication.
-        await self._disconnect_clients()
+        await self._disconnect_clients(stop_began)
         # Nothing writes once the parts have stopped, so the flush covers the whole log.
         self.node.stop()
         app_stopped = succeed(None) if supervisor is None else supervisor.stop()
@@ -765,32 +680,15 @@ class NodeService(MultiService):
 
     def _stopped_later(self) -> tuple[object, ...]:
         """Return the child services that have their own phase in the stop."""
-        return self._listeners, self._workers, self._schedule
+        return self._ports.listeners, self._workers, self._schedule
 
-    async def _disconnect_clients(self) -> None:
+    async def _disconnect_clients(self, stop_began: float) -> None:
         workers_stopped = succeed(None) if self._workers is None else self._workers.stopService()
-        await self._listeners.stopService()
-        for transport in (self._lines, self._frames, self._rest):
-            transport.finish_all()
-        await self.node.routes.finish()
-        await self._wait_for_clients()
+        await self._ports.disconnect_clients(stop_began)
+        if self._owns_process:
+            self._policy.closing.leave_to_exit()
         await workers_stopped
         self._policy.stop()
 
     def _last_snapshot(self) -> Deferred[None]:
         return Deferred.fromCoroutine(self.node.snapshots.take_last())
-
-    async def _wait_for_clients(self) -> None:
-        until = self._clock.seconds() + GRACE_SECONDS
-        counters = self.node.counters
-        # Wait for closing connections too: the end of the process would reset a connection with
-        # unread input, and the client would lose its last responses.
-        while (counters.connections or self._policy.closing) and self._clock.seconds() < until:
-            self._policy.closing.close_settled()
-            await deferLater(self._clock, 0.01)
-        if counters.connections:
-            self._logger.warn(
-                "{count} clients did not read their last responses within {seconds} s",
-                count=counters.connections,
-                seconds=GRACE_SECONDS,
-            )

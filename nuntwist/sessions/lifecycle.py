@@ -18,9 +18,11 @@ is neither logged nor replicated. Its version rises by one with each change.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
+
+from twisted.internet.task import deferLater
 
 from nuntwist.access.policy import Principal
 from nuntwist.base.clock import IClock
@@ -37,6 +39,8 @@ from nuntwist.sessions.watch_set import ReadScope
 MANY_WATCHERS: Final = 100
 """With more watchers than this, ``$connections`` sends at most one event per ``COUNT_SECONDS``."""
 COUNT_SECONDS: Final = 0.1
+CLOSED_AT_ONCE: Final = 1000
+"""The number of sessions that a stopping node closes in one reactor iteration."""
 
 
 @dataclass(eq=False)
@@ -104,6 +108,20 @@ class Connections:
         """
         session.status.end(close_reason)
         self.end_if_drained(session)
+
+    async def finish_all(self, sessions: Sequence[Session]) -> None:
+        """Stop reading from sessions at shutdown, and :meth:`finish` each of them.
+
+        Closing thousands takes seconds, so it is done in batches. The running requests, workers
+        and other nodes are served in between, because they would otherwise time out.
+        """
+        for session in sessions:
+            session.input.pause_reading()
+            session.status.end(None)
+        for number, session in enumerate(sessions, start=1):
+            self.end_if_drained(session)
+            if number % CLOSED_AT_ONCE == 0:
+                await deferLater(self.clock, 0.0)
 
     def database_gone(self, database: StoredDatabase, replaced: bool) -> None:
         """Handle a dropped or replaced database. Close each connection that watches one of its

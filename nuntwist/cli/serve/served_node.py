@@ -94,9 +94,9 @@ class ServedNode(NodeProgram):
     def _stopped_later(self) -> tuple[object, ...]:
         return (*super()._stopped_later(), self._accounts)
 
-    async def _disconnect_clients(self) -> None:
+    async def _disconnect_clients(self, stop_began: float) -> None:
         # The last requests may need the accounts server.
-        await super()._disconnect_clients()
+        await super()._disconnect_clients(stop_began)
         if self._accounts is not None:
             await self._accounts.stopService()
 

@@ -20,6 +20,7 @@ from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
 from msgspec import MsgspecError, Raw, ValidationError, json, structs
+from twisted.internet.defer import Deferred
 from twisted.web.server import Request
 
 from nuntwist.database.json_values import is_json, to_json
@@ -195,10 +196,13 @@ class RestApi:
         del self._open[exchange]
         exchange.finished()
 
-    def finish_all(self) -> None:
-        """End all event streams when the node stops. Their clients reconnect automatically."""
-        for exchange in tuple(self._open):
-            self._pipeline.connections.finish(exchange.session)
+    def finish_all(self) -> Deferred[None]:
+        """End all event streams when the node stops. Their clients reconnect automatically.
+
+        :return: fires when those without pending output have ended.
+        """
+        sessions = [exchange.session for exchange in self._open]
+        return Deferred.fromCoroutine(self._pipeline.connections.finish_all(sessions))
 
 
 def _translate(request: Request, registry: Registry) -> tuple[str, Call]:

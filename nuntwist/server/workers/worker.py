@@ -69,16 +69,16 @@ class WorkerService(NodeService):
         return succeed(None)
 
     def _ready(self) -> None:
-        handlers = {"metrics": self._monitoring.families, "reload": self.reload_certificates}
+        handlers = {"metrics": self._ports.monitoring.families, "reload": self.reload_certificates}
         clean = partial(clean_worker, self.node)
         channel = self._channel = Channel({**handlers, "check": self._checked, "clean": clean})
         self._watchdog = Watchdog(self._clock, self._main_is_silent)
         self._watchdog.expect(SILENT_SECONDS)
         adopt_socket(self._reactor, socket.socket(fileno=CHANNEL), channel)
         relay_operations(self.node.registry, channel)
-        self._monitoring.gather = partial(channel.call, "metrics")
+        self._ports.monitoring.gather = partial(channel.call, "metrics")
         FreshSessions(self.node.pipeline, self.node.info)
-        for port in self._shared_ports:
+        for port in self._ports.shared:
             port.stopReading()
         ask_main = partial(channel.call, "summarize")
         accept = partial(self._accept, channel)
@@ -108,7 +108,8 @@ class WorkerService(NodeService):
             exit_with_failure()
         if self._channel.is_silent and self.running:
             self._logger.warn("the main process responds again")
-            self._channel.is_silent = self._monitoring.is_main_silent = False
+            self._channel.is_silent = False
+            self._ports.monitoring.is_main_silent = False
             self.node.replica_set.impose(None)
         self._watchdog.expect(SILENT_SECONDS)
         obstacle = self.node.replica_set.obstacle()
@@ -122,7 +123,8 @@ class WorkerService(NodeService):
             " restart the node if that lasts",
             seconds=SILENT_SECONDS,
         )
-        self._channel.is_silent = self._monitoring.is_main_silent = True
+        self._channel.is_silent = True
+        self._ports.monitoring.is_main_silent = True
         self._channel.give_up(outcome_unknown(MAIN_SILENT.encode()))
         # An unresponsive main process blocks all writes only on a standalone node. In a replica
         # set, either another node is the primary, or an election will replace this node.
@@ -135,7 +137,7 @@ class WorkerService(NodeService):
         load_file = next(self._inherited)
         self._balance_ports(LoadTable(load_file), self._plan.number)
         os.close(load_file)
-        for port in self._shared_ports:
+        for port in self._ports.shared:
             port.startReading()
         channel.call("ready").addErrback(lambda _: None)
 

@@ -6,7 +6,6 @@ import http.client
 import json
 import signal
 import socket
-import sys
 import threading
 from collections.abc import Callable
 
@@ -67,12 +66,14 @@ def test_a_shutdown_closes_each_kind_of_connection_cleanly(node: Process) -> Non
     no_trace_of_trouble(node.log)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs TCP_INFO")
-def test_a_shutdown_does_not_wait_for_silent_clients(start: Start) -> None:
-    node = start(
-        setup="import nuntwist.net.timeouts as t, nuntwist.server.service as s;"
-        " t.LINGER_SECONDS = s.GRACE_SECONDS = 3600"
-    )
+@pytest.mark.parametrize(
+    "setup",
+    ["ports.GRACE_SECONDS = ports.STOP_SECONDS = 3600", "timeouts.LINGER_SECONDS = 3600"],
+    ids=["closed by the node", "closed by its exit"],
+)
+def test_silent_clients_do_not_prevent_a_shutdown(start: Start, setup: str) -> None:
+    imports = "import nuntwist.net.timeouts as timeouts, nuntwist.server.client_ports as ports"
+    node = start(setup=f"{imports}; {setup}")
     line, frames = node.tcp(), node.ws()
     for client in (line, frames):
         assert client.ask("ping") == [b"pong\n", OK]

@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from twisted.internet.abstract import FileDescriptor
 from twisted.internet.error import ConnectionLost
 from twisted.internet.task import Clock
+from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 
 from nuntwist.net.connection_limits import PolicySettings
@@ -99,6 +101,22 @@ def test_a_closing_connection_is_aborted_only_if_its_client_stops_reading() -> N
     closing.gone(other)
     clock.advance(30)
     assert (other.aborted, clock.getDelayedCalls()) == (False, [])
+
+
+def test_only_connections_without_unsent_output_are_left_to_the_exit() -> None:
+    reactor = MemoryReactorClock()
+    closing = Closing(reactor, lambda _: None)
+    drained = FileDescriptor(reactor)
+    sending = FileDescriptor(reactor)
+    for transport in (drained, sending):
+        transport.connected = True
+        transport.startReading()
+        transport.startWriting()
+        closing.watch(transport)
+    sending.write(b"the last response")
+    closing.leave_to_exit()
+    assert reactor.getReaders() == reactor.getWriters() == [sending]
+    assert len(closing) == 1
 
 
 def test_a_connection_that_closes_synchronously_is_forgotten() -> None:

@@ -1,0 +1,188 @@
+"""Opens the ports of a node at its start, and disconnects their clients when it stops."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from nuntwist.base.addresses import PROXIED, listening_name
+from nuntwist.base.clock import IClock
+from nuntwist.config import NodeConfig
+from nuntwist.errors import StartError, reason_of
+from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.http.accounts_proxy import accounts_proxy
+from nuntwist.net.http.monitoring import Monitoring, host_metrics
+from nuntwist.net.http.router import HttpResource
+from nuntwist.net.http.server import HttpSite
+from nuntwist.net.listeners import Listeners
+from nuntwist.net.reserved_ports import ReservedPort
+from nuntwist.net.tcp import TcpFactory
+from nuntwist.net.timeouts import LINGER_SECONDS
+from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, read_context
+from nuntwist.net.websocket import WebSocketFactory
+from nuntwist.server.node import Node
+
+GRACE_SECONDS: Final = 5.0
+"""How long a stopping node waits for running requests, and for clients to read their responses."""
+STOP_SECONDS: Final = 8.0
+"""That wait ends this long after the stop has begun, even if jobs have used part of the time.
+Docker kills a container after 10 s by default."""
+CHECK_SECONDS: Final = 0.01
+
+
+class ClientPorts:
+    """The TCP, WebSocket, HTTP and metrics ports of a node, with their factories.
+
+    :param accept_peer: returns the protocol for another node that connects to the TCP port.
+    :param why_not_ready: returns what the application lacks, for ``/readyz``; or None.
+    :param logger: the logger of the node's service.
+    :ivar shared: the listening ports on which workers accept clients too.
+    :ivar http_addresses: the addresses of the HTTP ports, once they are open.
+    :raise StartError: if the certificate authority of the peers cannot be read.
+    """
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        node: Node,
+        policy: ConnectionPolicy,
+        *,
+        accept_peer: Callable[[], Any] | None,
+        why_not_ready: Callable[[], str | None],
+        reactor: Any,
+        clock: IClock,
+        logger: Logger,
+    ) -> None:
+        self._config = config
+        self._node = node
+        self._policy = policy
+        self._clock = clock
+        self._logger = logger
+        self.shared: list[Any] = []
+        self.http_addresses: list[str] = []
+        self.certificates = Certificates(clock, config.peer_ca)
+        self.certificates.check_authority()
+        self.listeners = Listeners(reactor, policy, self.certificates, config.peer_ca)
+        pipeline = node.pipeline
+        local_only = not config.credentials_configured
+        self._tcp = TcpFactory(pipeline, policy, accept_peer, bool(config.peer_ca))
+        self._websocket = WebSocketFactory(
+            pipeline,
+            policy,
+            clock,
+            origins=config.allowed_origins,
+            local_only=local_only,
+            compression=config.websocket_compression == "on",
+        )
+        self.monitoring = Monitoring(
+            lambda: node.replica_set,
+            node.catalogue,
+            self._tcp,
+            self._websocket,
+            node.links.reports,
+            host=lambda: host_metrics(config.dbs_dir, self.certificates.expiries()),
+            jobs=node.jobs.summaries,
+            why_not_ready=why_not_ready,
+        )
+        self._router = HttpResource(
+            pipeline,
+            config.allowed_origins,
+            self.monitoring.by_path,
+            os.path.abspath(config.public_dir) if config.app else config.public_dir,
+            local_only,
+            node.routes,
+            config.route_hosts,
+            node.files,
+            accounts_proxy(config, reactor, clock),
+        )
+        self._http = HttpSite(
+            self._router, policy, clock, config.max_body, pipeline, self._router.route_limit
+        )
+        self._http.frames = self._websocket
+        self._metrics = HttpSite(self.monitoring, policy, clock, 0, pipeline)
+
+    def listen(self, inherited: Iterator[int], reserved_ports: dict[str, ReservedPort]) -> None:
+        """Listen on every configured endpoint.
+
+        :param inherited: in a worker, the descriptors of the listening sockets.
+        :param reserved_ports: the ports that were bound as root, by endpoint. A port is removed
+            from this dictionary when it is used.
+        :raise StartError: if an endpoint cannot be opened.
+        """
+        config = self._config
+        plan = (
+            ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._tcp),
+            ("WebSocket", "NUN_WS_ADDR", config.websocket_endpoints, self._websocket),
+            ("HTTP", "NUN_HTTP_ADDR", config.http_endpoints, self._http),
+            ("metrics", "NUN_METRICS_ADDR", config.metrics_endpoints, self._metrics),
+        )
+        for what, variable, endpoints, factory in plan:
+            spare = what in ("TCP", "metrics")
+            for endpoint in endpoints:
+                descriptor = next(inherited, None)
+                reserved = reserved_ports.pop(endpoint, None)
+                port = self.listeners.listen(
+                    endpoint, factory, variable, spare, what == "TCP", descriptor, reserved
+                )
+                self._logger.info(
+                    "listening for {what} on {address}", what=what, address=listening_name(port)
+                )
+                if what in ("WebSocket", "HTTP"):
+                    self.shared.append(port)
+                if what == "HTTP":
+                    self._record_http_port(endpoint, port)
+
+    def _record_http_port(self, endpoint: str, port: Any) -> None:
+        address = listening_name(port)
+        self.http_addresses.append(address)
+        number = getattr(port.getHost(), "port", None)
+        if number is None:
+            return
+        for origins in (self._websocket.origins, self._router.origins):
+            origins.own_ports.add(number)
+        is_local = address.startswith(("127.0.0.1:", "0.0.0.0:"))
+        if is_local and endpoint.startswith("tcp"):
+            self._logger.info("open http://127.0.0.1:{port}/", port=number)
+
+    async def disconnect_clients(self, stop_began: float) -> None:
+        """Stop listening, finish the running requests, and close the clients' connections.
+
+        :param stop_began: the time of the clock at which the node began to stop.
+        """
+        clock = self._clock
+        deadline = min(clock.seconds() + GRACE_SECONDS, stop_began + STOP_SECONDS)
+        await self.listeners.stopService()
+        finishing = [part.finish_all() for part in (self._tcp, self._websocket, self._router.rest)]
+        finishing.append(Deferred.fromCoroutine(self._node.routes.finish()))
+        await gatherResults(finishing)
+        # Wait for closing connections too, even if the stop is late. The end of the process would
+        # reset a connection with unread input, and the client would lose its last responses.
+        deadline = max(deadline, clock.seconds() + LINGER_SECONDS)
+        counters = self._node.counters
+        while (counters.connections or self._policy.closing) and clock.seconds() < deadline:
+            await deferLater(clock, CHECK_SECONDS)
+        if counters.connections:
+            self._logger.warn(
+                "{count} clients did not read their last responses within {seconds:.0f} s",
+                count=counters.connections,
+                seconds=deadline - stop_began,
+            )
+
+
+def check_keys_for_workers(config: NodeConfig) -> None:
+    """Raise StartError if workers, which never have twistd's privileges, cannot read a TLS key."""
+    for endpoint in (*config.websocket_endpoints, *config.http_endpoints):
+        below = endpoint.removeprefix(PROXIED)
+        if below.startswith("ssl:"):
+            try:
+                read_context(below)
+            except ENDPOINT_ERRORS as error:
+                raise StartError(
+                    f"Workers cannot listen on {endpoint}: {reason_of(error)}. Let the node's user"
+                    " read the key and the certificate."
+                ) from None
