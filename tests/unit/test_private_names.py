@@ -73,19 +73,26 @@ def used_names(module: ModuleType) -> set[str]:
     return names - DOCUMENTED
 
 
-def listed_rows() -> list[tuple[str, str]]:
-    """Return the package and the names of each row of the table."""
+def listed_rows() -> list[tuple[str, str, str]]:
+    """Return the package, the names and the modules of each row of the table."""
     section = (ROOT / "docs/dependencies.md").read_text().split("## Private names")[1]
-    return re.findall(r"^\| (\w+) \| (`_.*?) \|", section, re.MULTILINE)
+    return re.findall(r"^\| (\w+) \| (`_.*?) \| (.*?) \|", section, re.MULTILINE)
 
 
 def test_exactly_the_private_names_in_use_are_listed() -> None:
     set_up_django()
-    used: set[str] = set()
+    used: dict[str, set[str]] = {}
     for module in pkgutil.walk_packages(nuntwist.__path__, "nuntwist."):
         if not module.name.endswith(".__main__"):
-            used |= used_names(import_module(module.name))
-    assert used == {name for _, names in listed_rows() for name in re.findall(PRIVATE, names)}
+            path = module.name.removeprefix("nuntwist.").replace(".", "/") + ".py"
+            used[path] = used_names(import_module(module.name))
+    listed: set[str] = set()
+    for _, names_cell, modules_cell in listed_rows():
+        names = set(re.findall(PRIVATE, names_cell))
+        listed |= names
+        modules = {path for path in used if used[path] & names}
+        assert modules == set(re.findall(r"`(.*?)`", modules_cell)), names
+    assert set().union(*used.values()) == listed
 
 
 def test_no_untested_release_of_a_package_with_private_names_is_allowed() -> None:
@@ -93,7 +100,7 @@ def test_no_untested_release_of_a_package_with_private_names_is_allowed() -> Non
     required = project["dependencies"] + project["optional-dependencies"]["accounts"]
     bounds = {re.split(r"[^\w-]", text)[0]: text.partition("<")[2] for text in required}
     constraints = (ROOT / "constraints.txt").read_text()
-    for package in {name.lower() for name, _ in listed_rows()} - {"python"}:
+    for package in {name.lower() for name, _, _ in listed_rows()} - {"python"}:
         pins = re.findall(rf"^{package}==(\d+)\.(\d+)", constraints, re.MULTILINE)
         major, minor = max((int(major), int(minor)) for major, minor in pins)
         assert bounds[package] == f"{major}.{minor + 1}", package
