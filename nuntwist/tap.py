@@ -43,7 +43,13 @@ from twisted.python.util import uidFromString
 from nuntwist import __version__
 from nuntwist.config import SETTINGS, NodeConfig, every_interface, make_config, unfollowed_variables
 from nuntwist.errors import StartError, require_unix
-from nuntwist.server.logger import LineWriter, make_observer, renderer, write_unbuffered
+from nuntwist.server.logger import (
+    LineWriter,
+    SyslogOutput,
+    make_observer,
+    renderer,
+    write_unbuffered,
+)
 from nuntwist.server.python_logging import capture_python_logging
 from nuntwist.settings import Setting
 
@@ -125,31 +131,6 @@ class StartFailed(SystemExit, StartError):
         self.code = 1
 
 
-class SyslogOutput:
-    """Sends the server log to syslog, under the name ``prefix``."""
-
-    def __init__(self, prefix: str) -> None:
-        # Import late, because Windows lacks this module.
-        import syslog
-
-        syslog.openlog(prefix)
-        self._send = syslog.syslog
-        self._priorities = {
-            "debug": syslog.LOG_DEBUG,
-            "info": syslog.LOG_INFO,
-            "warn": syslog.LOG_WARNING,
-            "error": syslog.LOG_ERR,
-            "critical": syslog.LOG_CRIT,
-        }
-
-    def write(self, text: str) -> None:
-        """Send a rendered event. In both formats, only the time precedes its level."""
-        level = re.search("|".join(self._priorities), text)
-        priority = self._priorities[level[0] if level else "info"]
-        for line in text.encode(errors="backslashreplace").decode().splitlines():
-            self._send(priority, line)
-
-
 def _is_readable(path: str) -> bool:
     try:
         with open(path, "rb"):
@@ -200,9 +181,11 @@ class TwistdNode(MultiService):
         self._file = output if isinstance(output, LogFile) else None
         self._writer: LineWriter | None = None
         if output is not None:
-            is_stream = not isinstance(output, LogFile | SyslogOutput)
-            put = partial(write_unbuffered, output.fileno()) if is_stream else output.write
-            self._writer = LineWriter(put, renderer(config))
+            if isinstance(output, LogFile):
+                output = output.write
+            elif not isinstance(output, SyslogOutput):
+                output = partial(write_unbuffered, output.fileno())
+            self._writer = LineWriter(output, renderer(config))
             self.observer = make_observer(config, self._writer.write)
 
     def database(self, name: str) -> LocalDatabase:

@@ -33,7 +33,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from twisted.logger import (
     FilteringLogObserver,
@@ -106,22 +106,53 @@ def write_unbuffered(number: int, text: str) -> None:
             select.select([], [number], [])
 
 
+class SyslogOutput:
+    """Sends the server log to syslog, under the name ``prefix``."""
+
+    def __init__(self, prefix: str) -> None:
+        # Import late, because Windows lacks this module.
+        import syslog
+
+        syslog.openlog(prefix)
+        self._send = syslog.syslog
+        self._priorities = {
+            "debug": syslog.LOG_DEBUG,
+            "info": syslog.LOG_INFO,
+            "warn": syslog.LOG_WARNING,
+            "error": syslog.LOG_ERR,
+            "critical": syslog.LOG_CRIT,
+        }
+
+    def write(self, text: str, level: str) -> None:
+        """Send each line of a rendered event, with the priority for the event's level."""
+        priority = self._priorities[level]
+        for line in text.encode(errors="backslashreplace").decode().splitlines():
+            self._send(priority, line)
+
+
+class _Line(NamedTuple):
+    """A rendered event, and the name of its level."""
+
+    text: str
+    level: str
+
+
 class LineWriter:
     """Queues lines and writes them in a thread.
 
     At most :data:`QUEUED_LINES` lines wait. Lines beyond that, and those that could not be written,
     are dropped; a notice with their number is written before the next line.
 
-    :param put: writes a line; it may block, or raise OSError.
+    :param output: syslog, or a function that writes a line; it may block, or raise OSError.
     :param render: renders the line that reports dropped lines.
     :ivar lost: how many lines were dropped so far.
     :ivar reason: why the last one was dropped.
     """
 
-    def __init__(self, put: Put, render: Render) -> None:
-        self._put = put
+    def __init__(self, output: Put | SyslogOutput, render: Render) -> None:
+        self._output = output
         self._render = render
-        self._queue: SimpleQueue[tuple[int, str | Callable[[], object]] | None] = SimpleQueue()
+        self._queue: SimpleQueue[tuple[int, _Line | Callable[[], object]] | None] = SimpleQueue()
         self._dropped = 0
         self._missing = 0
         self._thread: threading.Thread | None = None
@@ -133,15 +164,15 @@ class LineWriter:
         self._thread = threading.Thread(target=self.write_waiting, name="log", daemon=True)
         self._thread.start()
 
-    def write(self, text: str) -> None:
-        """Queue a line."""
+    def write(self, text: str, level: str = "info") -> None:
+        """Queue a line. Only syslog needs its level."""
         if self._queue.qsize() >= QUEUED_LINES:
             self._dropped += 1
             self._lose("it accepts lines more slowly than they are logged")
         else:
-            self.call(text)
+            self.call(_Line(text, level))
 
-    def call(self, item: str | Callable[[], object]) -> None:
+    def call(self, item: _Line | Callable[[], object]) -> None:
         """Queue a line, or a function to call between two lines, for example to rotate the file."""
         dropped, self._dropped = self._dropped, 0
         self._queue.put((dropped, item))
@@ -168,13 +199,20 @@ class LineWriter:
                     item()
                     continue
                 if self._missing:
-                    self._put(self._render(_gap(self._missing)))
+                    notice = _gap(self._missing)
+                    self._put(_Line(self._render(notice), notice["log_level"].name))
                     self._missing = 0
                 self._put(item)
             except (OSError, ValueError) as error:
                 # ValueError: the file is closed.
                 self._missing += not callable(item)
                 self._lose(getattr(error, "strerror", None) or str(error))
+
+    def _put(self, line: _Line) -> None:
+        if isinstance(self._output, SyslogOutput):
+            self._output.write(line.text, line.level)
+        else:
+            self._output(line.text)
 
     def _lose(self, reason: str) -> None:
         self.lost += 1
@@ -252,18 +290,20 @@ def renderer(config: NodeConfig) -> Render:
     return render_json if config.log_format == "json" else render_text
 
 
-def make_observer(config: NodeConfig, put: Put) -> ILogObserver:
+def make_observer(config: NodeConfig, put: Callable[[str, str], object]) -> ILogObserver:
     """Create the log observer, with the configured format and log level.
 
     Text that other code prints to standard error (which twistd logs in the namespace ``stderr``) is
     never filtered out by level, because it may explain why the process exits.
+
+    :param put: called with each rendered event and the name of its level.
     """
     render = renderer(config)
 
     @provider(ILogObserver)
     def write(event: LogEvent) -> None:
         if text := render(event):
-            put(text)
+            put(text, event["log_level"].name)
 
     level = LogLevel.levelWithName(config.log_level)
     predicate = LogLevelFilterPredicate(defaultLogLevel=level)

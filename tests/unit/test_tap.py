@@ -14,7 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 from twisted.application.service import Application, IService, IServiceMaker, MultiService, Service
-from twisted.logger import ILogObserver, capturedLogs
+from twisted.logger import ILogObserver, Logger, capturedLogs, formatEvent
 from twisted.plugin import IPlugin
 from twisted.python import usage
 from twisted.python.logfile import LogFile
@@ -225,7 +225,7 @@ def test_a_failed_start_is_one_sentence_and_status_1(
     from twisted.logger import globalLogPublisher
 
     stream = io.StringIO()
-    observer = make_observer(NodeConfig(), stream.write)
+    observer = make_observer(NodeConfig(), lambda text, _: stream.write(text))
     node = FakeNode(NodeConfig(), kind("Port 1 is in use."))
     globalLogPublisher.addObserver(observer)
     try:
@@ -278,14 +278,35 @@ def test_a_tac_file_cannot_pass_something_else_as_its_configuration(mistake: Any
         tap.make_tac_service(mistake)
 
 
-def test_syslog_gets_each_line_with_its_priority(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_syslog_gets_each_line_with_the_priority_of_its_event(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     sent: list[object] = []
     monkeypatch.setattr(syslog, "openlog", sent.append)
     monkeypatch.setattr(syslog, "syslog", lambda *message: sent.append(message))
+    monkeypatch.setattr("nuntwist.server.logger.render_text", formatEvent)
+    monkeypatch.setattr("nuntwist.server.logger.QUEUED_LINES", 3)
+    config = NodeConfig(log_level="debug")
     output = tap.log_stream({"syslog": True, "prefix": "shop"})
-    assert isinstance(output, tap.SyslogOutput)
-    output.write("12:00 error a: info\n    b\n")
-    assert sent == ["shop", (syslog.LOG_ERR, "12:00 error a: info"), (syslog.LOG_ERR, "    b")]
+    service = tap.TwistdNode(FakeNode(config), config, output)
+    assert service._writer is not None
+    logger = Logger(observer=service.observer)
+    logger.error("no info\n    traceback")
+    logger.info("no error")
+    logger.debug("detail")
+    logger.info("dropped")
+    service._writer.close()
+    logger.critical("fatal")
+    service._writer.close()
+    assert sent == [
+        "shop",
+        (syslog.LOG_ERR, "no info"),
+        (syslog.LOG_ERR, "    traceback"),
+        (syslog.LOG_INFO, "no error"),
+        (syslog.LOG_DEBUG, "detail"),
+        (syslog.LOG_WARNING, "1 lines dropped here; the output was blocked or full"),
+        (syslog.LOG_CRIT, "fatal"),
+    ]
 
 
 def test_a_node_that_has_lost_access_to_python_does_not_start(

@@ -54,7 +54,7 @@ def failure(text: str) -> Failure:
 def written(config: NodeConfig, namespace: str = "nuntwist.x") -> list[str]:
     """Log one event at each level, and return the lines that are written."""
     stream = io.StringIO()
-    log = Logger(namespace, observer=make_observer(config, stream.write))
+    log = Logger(namespace, observer=make_observer(config, lambda text, _: stream.write(text)))
     for level in ("debug", "info", "warn", "error", "critical"):
         getattr(log, level)("said {n}", n=level)
     return stream.getvalue().splitlines()
@@ -187,7 +187,9 @@ def test_a_broken_format_string_gives_one_line_without_secrets() -> None:
 
 def test_events_from_the_legacy_logging_of_twisted_are_rendered_too() -> None:
     stream = io.StringIO()
-    publisher = LogPublisher(make_observer(NodeConfig(log_level="debug"), stream.write))
+    publisher = LogPublisher(
+        make_observer(NodeConfig(log_level="debug"), lambda text, _: stream.write(text))
+    )
     legacy = LegacyPublisher(observerPublisher=publisher, publishPublisher=publisher)
     legacy.msg("an older\nmessage")
     legacy.msg(failure=failure("a"), why="it broke", isError=1)
@@ -200,7 +202,7 @@ def test_events_from_the_legacy_logging_of_twisted_are_rendered_too() -> None:
 
 def test_a_flood_of_one_kind_of_line_is_counted_and_left_out() -> None:
     lines: list[str] = []
-    observer: Any = make_observer(NodeConfig(), lines.append)
+    observer: Any = make_observer(NodeConfig(), lambda text, _: lines.append(text))
     for number in range(10_000):
         observer(event("wrong credentials from {peer}", peer=number))
     observer(event("another line"))
@@ -213,7 +215,7 @@ def test_a_flood_of_one_kind_of_line_is_counted_and_left_out() -> None:
 
 def shown(level: str, **event_fields: Any) -> str:
     stream = io.StringIO()
-    observer: Any = make_observer(NodeConfig(log_level=level), stream.write)
+    observer: Any = make_observer(NodeConfig(log_level=level), lambda text, _: stream.write(text))
     observer(event("it happened", **event_fields))
     return stream.getvalue()
 

@@ -15,7 +15,7 @@ from nuntwist.server.python_logging import ServerLogHandler
 def connected(log_format: str = "text") -> tuple[logging.Logger, list[str]]:
     lines: list[str] = []
     logger = logging.Logger("shop.mail")
-    observer = make_observer(NodeConfig(log_format=log_format), lines.append)
+    observer = make_observer(NodeConfig(log_format=log_format), lambda text, _: lines.append(text))
     logger.addHandler(ServerLogHandler(observer))
     return logger, lines
 
