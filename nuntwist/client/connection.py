@@ -263,9 +263,15 @@ class ReconnectingSession:
         self.state = SubscriptionState(self.requests, self.lost, self._set_online)
         self._http = HttpPool(host)
         self._url = ""
-        self._attempts = self._failures = self._unreachable = self._quiet_ticks = 0
+        self._attempts = 0  # Counts the attempts to connect, and so selects the next URL.
+        self._failures = 0  # The connections that have failed since the session was last online.
+        self._unreachable = 0  # The consecutive attempts that have opened no WebSocket.
+        self._quiet_ticks = 0  # The ticks since the node last sent anything.
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
-        self._is_open = self._is_ready = self._is_logging_in = self._has_logged_in = False
+        self._is_open = False  # Whether the WebSocket is open.
+        self._is_ready = False  # Whether a login has succeeded on this WebSocket.
+        self._is_logging_in = False
+        self._has_logged_in = False  # Whether a login has ever succeeded.
         self._timer: CancellableCall | None = None
         self._slow_open: CancellableCall | None = None  # Starts the health check.
         self._watchdog = self._new_watchdog()
@@ -685,7 +691,9 @@ class ReconnectingSession:
         self._watchdog.stop()
         self._is_alive = False
         self._generation += 1
-        self._is_open = self._is_ready = self._is_logging_in = False
+        self._is_open = False
+        self._is_ready = False
+        self._is_logging_in = False
         self._quiet_ticks = 0
         self.state.lost()
         self._http.close()

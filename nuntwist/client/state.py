@@ -72,7 +72,8 @@ class Subscription:
         self.query = query
         self.window = ""
         self.position = since
-        self.is_live = self.has_begun = False
+        self.is_live = False
+        self.has_begun = False
         self.error: NuntwistError | None = None
         self.wake: Callable[[], object] = lambda: None
 
@@ -107,7 +108,8 @@ class Watch(Subscription):
         self._prefixes: dict[str, int] = {}
         self._count: int | None = None
         self._is_truncated = False
-        self._has_news = self._is_reset = False
+        self._has_news = False  # Whether an update is due even if no key has changed.
+        self._is_reset = False  # Whether the next update reports a reset.
 
     def begin(self, reset: bool, sent: dict[str, KeyValue]) -> None:
         """Handle the response to the ``watch`` request.
@@ -189,7 +191,8 @@ class Watch(Subscription):
         )
         self._changes = {}
         self._added = set()
-        self._has_news = self._is_reset = False
+        self._has_news = False
+        self._is_reset = False
         return delta
 
 
@@ -233,7 +236,8 @@ class Listener(Subscription):
 
     def __init__(self, pattern: str) -> None:
         super().__init__(pattern)
-        self.dropped = self._size = 0
+        self.dropped = 0
+        self._size = 0  # The total length of the queued messages.
         self._messages: deque[Body] = deque()
 
     def hear(self, message: Body) -> None:
@@ -427,7 +431,8 @@ class SubscriptionState:
         subscription.window = response.window
         if response.window:
             self._by_window.setdefault(response.window, []).append(subscription)
-        subscription.is_live = subscription.has_begun = True
+        subscription.is_live = True
+        subscription.has_begun = True
 
     # -- messages of the node ------------------------------------------------------------------
 

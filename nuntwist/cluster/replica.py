@@ -281,7 +281,8 @@ class Replica:
 
     def reset(self) -> None:
         """Forget the commit index, because the node joins another replica set."""
-        self.committed = self.journal.committed = 0
+        self.committed = 0
+        self.journal.committed = 0
 
     def cut(self, index: int) -> None:
         """Truncate the log after a log index, and keep the removed entries in a file.

@@ -41,7 +41,8 @@ class FairQueue:
         self.addresses: list[tuple[float, int, RecentCpuTime]] = []
         self._accounts: dict[RecentCpuTime, list[tuple[float, int, CpuAccount]]] = {}
         self._numbers = count()
-        self.size = self.paused_size = 0
+        self.size = 0
+        self.paused_size = 0
         self.paused: list[CpuAccount] = []
 
     def add(self, account: CpuAccount, task: Task, now: float) -> None:

@@ -90,7 +90,9 @@ class Journal:
         self._fatal = fatal
         self.oplog = oplog
         self.stamps = stamps
-        self.majority = self.is_lease_lapsed = self.is_stalled = False
+        self.majority = False
+        self.is_lease_lapsed = False
+        self.is_stalled = False
         self.epoch = NO_EPOCH
         self.index: int = oplog.last.index
         self.visible: int = self.index
@@ -220,7 +222,8 @@ class Journal:
         self.batch = []
         self._tombstones = []
         self.index = index
-        self.visible = self.committed = min(committed, index)
+        self.visible = min(committed, index)
+        self.committed = self.visible
         waiting, self._waiting = self._waiting, []
         for _, done in waiting:
             if not done.called:

@@ -50,7 +50,8 @@ class Pauses:
         self._scheduler = scheduler
         self._journal = journal
         self._clock = scheduler.clock
-        self._sampled_at = self._contended_until = -math.inf
+        self._sampled_at = -math.inf  # When the contention for the CPU was last measured.
+        self._contended_until = -math.inf  # Until when the CPU counts as contended.
         self._starved_seconds = 0.0
 
     def pause(self, longest: float, resume: Callable[[], None]) -> None:

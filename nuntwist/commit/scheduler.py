@@ -179,8 +179,13 @@ class Scheduler:
         # most recently active light user (`_last_light`), when it was active (`_light_at`), and
         # when a different light user last was (`_other_light_at`).
         self._last_light: CpuAccount | None = None
-        self._light_at = self._other_light_at = self.trusted_at = -math.inf
-        self._highest_level = self._paused_until = self._overloaded_at = -math.inf
+        self._light_at = -math.inf  # When a light account was last charged.
+        # When a light account other than that one was last charged.
+        self._other_light_at = -math.inf
+        self.trusted_at = -math.inf
+        self._highest_level = -math.inf  # The highest level that any account has reached.
+        self._paused_until = -math.inf  # When the pause of the heavy accounts ends.
+        self._overloaded_at = -math.inf  # When an overload was last noticed.
         self._warn_of_overload_at = math.inf
         self._handshakes_first_until = -math.inf
         self._were_visitors_skipped = False
@@ -447,14 +452,16 @@ class Scheduler:
     def _run_charged(
         self, account: CpuAccount, now: float, task: Callable[..., object], *arguments: Any
     ) -> None:
-        self.running = self._charged_account = account
+        self.running = account
+        self._charged_account = account
         self._began = now
         try:
             task(*arguments)
         finally:
             charged_account = self._charged_account
             now = self.seconds()
-            self.running = self._charged_account = None
+            self.running = None
+            self._charged_account = None
             if charged_account is not None:
                 self._charge(charged_account, now - self._began, now)
 

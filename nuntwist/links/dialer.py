@@ -80,7 +80,9 @@ class Dialer:
         self._token = ""
         self._connection: ReconnectingSession | None = None
         self._timer: IDelayedCall | None = None
-        self._failures = self._misses = self._successes = 0
+        self._failures = 0  # The failed attempts since the link last worked.
+        self._misses = 0  # The quick retries since then; at most QUICK_ATTEMPTS.
+        self._successes = 0  # The value of status.successes when the last connection ended.
         self._has_stopped = False
         token.addCallback(self._unsealed)
 
@@ -170,7 +172,8 @@ class Dialer:
         # Reset the back-off only after real progress, and never after a refusal: two connections
         # that keep replacing each other both work briefly, and must still back off.
         if (was_steady or self.status.successes > self._successes) and not reason.is_refusal:
-            self._failures = self._misses = 0
+            self._failures = 0
+            self._misses = 0
         self._successes = self.status.successes
         longest = MAX_AFTER_REFUSAL if reason.is_refusal else MAX_DELAY
         self._failures += 1

@@ -167,7 +167,9 @@ class Exchange:
         # The range (after, last] of log indexes that contains only changes merged from the other
         # site. These need not be sent back.
         self._copied = (0, 0)
-        self._has_sent_sync = self._has_merged_sync = self._has_ended = False
+        self._has_sent_sync = False
+        self._has_merged_sync = False
+        self._has_ended = False
         # The Deferreds that the two coroutines are awaiting, so that `end` can cancel them. `_wake`
         # fires those in `_sleepers`, which wait for a frame or a local change.
         self._waits: dict[Deferred[Any], None] = {}

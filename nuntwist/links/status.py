@@ -54,7 +54,8 @@ class LinkStatus:
     ) -> None:
         self.database = database
         self.name = name
-        self.site = self.user = ""
+        self.site = ""
+        self.user = ""  # The user as whom the link logs in.
         self.is_connected = False
         self.last_contact: float | None = None
         self.problem: str | None = None
@@ -72,7 +73,9 @@ class LinkStatus:
         self.clock_skew: float | None = None
         self._sync_began_at: float | None = None
         self._has_logged_skew = False
-        self._works = self._has_worked_since_logged = self._has_logged_recovery = False
+        self._works = False  # Whether the link has worked since its last failure.
+        self._has_worked_since_logged = False
+        self._has_logged_recovery = False
 
     @property
     def behind_since(self) -> float | None:
@@ -161,7 +164,8 @@ class LinkStatus:
     def failed(self, problem: str) -> None:
         """Record that a connection or an attempt has failed. Each distinct problem is logged
         once."""
-        self.is_connected = self._works = False
+        self.is_connected = False
+        self._works = False
         self.problem = problem = printable(problem.encode(), MAX_PROBLEM).decode()
         self._counters.link_failures += 1
         if self._has_worked_since_logged and self._clock.wall() >= self._logged_at + QUIET_SECONDS:
@@ -169,7 +173,8 @@ class LinkStatus:
         if problem not in self._logged and len(self._logged) < MAX_LOGGED_PROBLEMS:
             self._logged.add(problem)
             self._logged_at = self._clock.wall()
-            self._has_worked_since_logged = self._has_logged_recovery = False
+            self._has_worked_since_logged = False
+            self._has_logged_recovery = False
             _logger.warn(
                 "the link of {link.database} with {link.name} is down: {problem}; writes go on"
                 " here, and nun-db link status shows the lag",

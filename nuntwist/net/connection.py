@@ -102,9 +102,10 @@ class ClientConnection:
     """The encoder of responses if the client uses the JSON-RPC protocol; otherwise None."""
     _has_partial = False
     """Whether an incomplete command has been received."""
-    _partial_size = _waiting_size = 0
-    """``_partial_size`` is the size in bytes of the partly received command. ``_waiting_size`` is
-    the size of the complete commands that have not run yet."""
+    _partial_size = 0
+    """The size of the partly received command, in bytes."""
+    _waiting_size = 0
+    """The size of the complete commands that have not run yet, in bytes."""
 
     def _open_session(
         self, pipeline: Pipeline, encoding: ClassicEncoding, peer: str, *, may_be_admin: bool
@@ -129,7 +130,8 @@ class ClientConnection:
         :param wrap: puts a message into a frame or line of the transport.
         """
         assert self.session is not None
-        self.session.encoding = self._json = JsonEncoding(wrap)
+        self.session.encoding = JsonEncoding(wrap)
+        self._json = self.session.encoding
         self.session.use_json(self._json.notify)
 
     def _messages(self, texts: list[bytes]) -> Chunk:

@@ -110,7 +110,9 @@ class FastTransport(CountedTransport, tcp.Server):
     """
 
     expected = SMALL_READ
-    is_peer = _queued = _is_paused = False
+    is_peer = False
+    _queued = False  # Whether writes must go through Twisted's buffer.
+    _is_paused = False  # Whether reading is paused.
     _sender: Session | None = None
 
     def __init__(self, *args: Any) -> None:

@@ -159,7 +159,8 @@ class LargeRequests:
     def _begin_reading(self, request: _LargeRequest) -> None:
         self._reading[request.connection] = request
         self._reserve(request, request.missing)
-        request.since = request.measured_at = self._seconds()
+        request.since = self._seconds()
+        request.measured_at = request.since
         request.measured = request.received
 
     def _wait(self, request: _LargeRequest) -> None:

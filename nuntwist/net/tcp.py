@@ -75,7 +75,10 @@ class TcpProtocol(ClientConnection, Protocol):
         self._policy = factory.policy
         self._framer = LineFramer(factory.pipeline.limits.line)
         self._first_bytes = b""
-        self._is_client = self._is_ending = self._has_ended_input = False
+        # Whether the first bytes were accepted, and input is read as commands.
+        self._is_client = False
+        self._is_ending = False  # Whether the node has begun to close the connection.
+        self._has_ended_input = False  # Whether the client has closed its sending side.
 
     def connectionMade(self) -> None:
         """Send the greeting to the client. On a TLS connection, wait for the handshake first."""

@@ -161,7 +161,8 @@ class TlsTransport(TLSMemoryBIOProtocol):
         """Process pieces of the input for ``READ_SECONDS``, and queue the rest."""
         scheduler = self._scheduler
         began = scheduler.seconds()
-        spent = self._protocol_seconds = 0.0
+        spent = 0.0
+        self._protocol_seconds = 0.0
         used = 0
         while used < len(data) and spent < READ_SECONDS:
             if self._aborted or self._lostTLSConnection:

@@ -93,10 +93,11 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         self._policy = self.factory.policy
         self._pending = b""
         self._parts: list[bytes] = []
-        # _is_feeding: buffered input is waiting for the scheduler. _has_ended: a message was
-        # completed since the last call of _track_message.
-        self._is_feeding = self._has_ended = False
-        self._is_refused = self._is_lost = False
+        self._is_feeding = False  # Whether buffered input is waiting for the scheduler.
+        # Whether a message was completed since the last call of _track_message.
+        self._has_ended = False
+        self._is_refused = False  # Whether the upgrade request was refused.
+        self._is_lost = False  # Whether the connection has closed.
         self._is_alive = True
         self._peer_close: tuple[int, bytes] | None = None
         self._forwarded: str | None = None
@@ -251,8 +252,10 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
     def _drop_handshake(self) -> None:
         """Free the upgrade request, which Autobahn would keep in several parsed forms."""
         self.http_request_data = b""
-        self.http_status_line = self.http_request_uri = ""
-        self.http_request_path = self.http_request_host = ""
+        self.http_status_line = ""
+        self.http_request_uri = ""
+        self.http_request_path = ""
+        self.http_request_host = ""
         self.http_headers: dict[str, str] = {}
         self.http_request_params: dict[str, list[str]] = {}
         self.websocket_protocols: list[str] = []
@@ -512,7 +515,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         # The Deferred is_closed holds this protocol as its result. Break that reference cycle,
         # because it would never be collected if gc.freeze has run while the connection was open.
         self.is_closed.addCallback(lambda _: None)
-        self._pending = self.data = b""
+        self._pending = b""
+        self.data = b""
         self.message_data = []
         self._inflater = None
         self._parts.clear()

@@ -201,7 +201,8 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
     must_store = usage.has_quota or database.scans
     is_simple = not (must_store or database.pattern_lengths or key_index.followers)
     room = usage.memory.room if usage.memory.room < _SMALL_INT else _SMALL_INT
-    grown = created = 0
+    grown = 0
+    created = 0
     expiring = database.lifetimes.by_key
     encoding: Any = session.encoding
     number = database.number
@@ -258,7 +259,8 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
     if count := index - journal.index:
         calls = index - responded
         session.output.add_responses("response", encoding.ok * calls, calls, index, 0)
-        journal.index = database.last_index = index
+        journal.index = index
+        database.last_index = index
     return count
 
 
@@ -341,4 +343,5 @@ def apply_sets(
         applied = index
     if applied:
         database.usage.grow(created, grown)
-        journal.index = database.last_index = applied
+        journal.index = applied
+        database.last_index = applied

@@ -236,7 +236,9 @@ def _describe_request(frames: list[FrameType]) -> str:
     The outermost frames take precedence, because inner frames of a write may refer to the sessions
     of the clients that it notifies.
     """
-    method = name = peer = ""
+    method = ""
+    name = ""
+    peer = ""
     for frame in reversed(frames):
         code = frame.f_code
         if {"call", "session", "database"}.isdisjoint(code.co_varnames + code.co_cellvars):

@@ -397,7 +397,9 @@ class Output:
     def discard(self) -> None:
         """Drop all queued output. ``Delivery`` also drops any output that is added later."""
         self.items.clear()
-        self.ready = self.held = self.parked = 0
+        self.ready = 0
+        self.held = 0
+        self.parked = 0
         self.discarded = True
         self.direct = False
 

@@ -77,7 +77,17 @@ class _Gone:
     def write(self, data: bytes) -> None:
         """Do nothing."""
 
-    pause_reading = resume_reading = release_input = end = lambda self: None
+    def pause_reading(self) -> None:
+        """Do nothing."""
+
+    def resume_reading(self) -> None:
+        """Do nothing."""
+
+    def release_input(self) -> None:
+        """Do nothing."""
+
+    def end(self) -> None:
+        """Do nothing."""
 
     def abort(self, reason: str) -> None:
         """Do nothing."""

@@ -166,8 +166,11 @@ class Subscriptions:
         self.suspended: OrderedDict[Session, int | None] = OrderedDict()
         self._ended_in_turn = 0
         self._partial_lengths: dict[tuple[StoredDatabase, str], dict[int, int]] = {}
-        self.total = self.count = self.watchers = 0
-        self._has_logged_limit = self._has_logged_eviction = False
+        self.total = 0
+        self.count = 0
+        self.watchers = 0  # The number of sessions that have a subscription.
+        self._has_logged_limit = False
+        self._has_logged_eviction = False
 
     @property
     def limit(self) -> int:

@@ -58,7 +58,8 @@ class ChangeTracker:
     """
 
     def __init__(self) -> None:
-        self.sequence = self.scheduled = 0
+        self.sequence = 0
+        self.scheduled = 0
         self.due: deque[ChangeSource] = deque()
         self.key_topics: dict[int, KeyTopic] = {}
         self.window_sources: dict[ChangeSource, None] = {}
@@ -123,7 +124,8 @@ class ChangeSource:
     __slots__ = ("has_news", "is_scheduled")
 
     def __init__(self) -> None:
-        self.has_news = self.is_scheduled = False
+        self.has_news = False
+        self.is_scheduled = False
 
     def passed(self, sequence: int) -> None:
         """Record that the changes up to the number ``sequence`` have been delivered to all
@@ -146,7 +148,8 @@ class Topic(ChangeSource):
     def __init__(self, sessions: Sessions) -> None:
         super().__init__()
         self.sessions = sessions
-        self.last = self.floor = 0
+        self.last = 0
+        self.floor = 0
         # Whether all recorded changes were delivered. If so, the next change resets ``floor``.
         self._is_settled = True
 
@@ -315,7 +318,8 @@ class WindowGroup(ChangeSource):
         """Record a write. ``key`` is the written key's entry in the sorted index, which may begin
         with a sort key."""
         tracker = self.tracker
-        self.last = tracker.sequence = tracker.sequence + 1
+        tracker.sequence += 1
+        self.last = tracker.sequence
         if old or new:
             self._items.pop(key, None)
             self._items[key] = self.last

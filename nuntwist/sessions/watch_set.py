@@ -91,7 +91,8 @@ class WatchSet:
 
     def attach_result(self, name: bytes, topic: ResultTopic) -> None:
         """Attach the result of a query function, as :meth:`attach_window` does a live query."""
-        self.windows[name] = self.results[name] = topic
+        self.windows[name] = topic
+        self.results[name] = topic
 
     def remove(self, database: StoredDatabase, name: bytes) -> None:
         """Remove a subscription that the session has, with its live query."""

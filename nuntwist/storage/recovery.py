@@ -157,7 +157,8 @@ class Recovery:
             self._listed = dict(header.databases or ())
         else:
             database = self._catalogue.restore(header.database_id, header.name, header.strategy)
-        database.saved_index = database.last_index = header.index
+        database.saved_index = header.index
+        database.last_index = database.saved_index
         database.saved_stamp = header.stamp
         self._loader = Loader(database, header)
 

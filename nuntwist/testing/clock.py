@@ -94,7 +94,8 @@ class Process:
 
     def __init__(self, clock: HeapClock, after: Callable[[], None] | None = None) -> None:
         self.clock = clock
-        self.paused = self.ended = False
+        self.paused = False
+        self.ended = False
         self.timers: dict[SimulatedCall, None] = {}
         self._after = after
         self._held: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()

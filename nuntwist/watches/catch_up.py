@@ -403,7 +403,8 @@ class CatchUp:
         """
         entries: list[bytes] = []
         windows: list[bytes] = []
-        size = freed = 0
+        size = 0
+        freed = 0
         for key in behind.keys:
             entry = behind.entry(key)
             size += len(entry) + 1

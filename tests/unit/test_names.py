@@ -99,6 +99,20 @@ def test_no_two_classes_have_the_same_name() -> None:
     assert shared == SHARED_CLASS_NAMES
 
 
+def test_no_two_attributes_share_an_assignment() -> None:
+    """A local alias, as in ``peers = self.peers = Peers()``, is allowed."""
+    shared = []
+    for module in PATHS:
+        for parent in ast.walk(tree_of(module)):
+            attribute = ast.Name if isinstance(parent, ast.ClassDef | ast.Module) else ast.Attribute
+            for node in ast.iter_child_nodes(parent):
+                if not isinstance(node, ast.Assign):
+                    continue
+                if sum(isinstance(target, attribute) for target in node.targets) > 1:
+                    shared.append(f"{module}: {ast.unparse(node)}")
+    assert not shared, "\n".join(shared)
+
+
 def test_the_references_in_docstrings_resolve() -> None:
     broken = []
     for module, path in PATHS.items():

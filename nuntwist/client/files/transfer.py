@@ -48,7 +48,9 @@ class Transfer:
         self, path: str, source: UploadSource, on_progress: Callable[[int, int], object] | None
     ) -> str:
         """Send the content to the path of a ticket, and return the receipt."""
-        offset = furthest = rewinds = 0
+        offset = 0
+        furthest = 0
+        rewinds = 0
         while rewinds < MAX_REWINDS:
             data = await self._driver.offload(partial(source.read, offset, self._chunk_bytes))
             response = await self._send(ChunkRequest(path, offset, data))

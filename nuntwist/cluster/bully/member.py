@@ -76,7 +76,8 @@ class Member:
         oplog = replica.journal.oplog
         started = replica.info.process_id
         self.run = started << _RANDOM_BITS | rng.getrandbits(_RANDOM_BITS)
-        self.running = self.withdrawn = False
+        self.running = False
+        self.withdrawn = False
         kind = READER if options.is_reader else kind
         self.replica = replica
         self._kind = kind

@@ -101,7 +101,10 @@ class ClusterStatus(SetStatus):
         hello = peers.hellos.get(node)
         connection = peers.connections.get(node)
         progress = peers.progress[node]
-        index = durable = lag = epoch = None
+        index = None
+        durable = None
+        lag = None
+        epoch = None
         stream = progress.stream
         role = "StartingUp" if hello is None else _role(hello)
         if node == peers.primary:

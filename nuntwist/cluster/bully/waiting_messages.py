@@ -45,7 +45,8 @@ class WaitingMessages:
             if self._reported_at is not None and peers.primary is not None:
                 primary = peers.names(peers.primary)
                 self._logger.info("the primary is {primary}: writes are accepted", primary=primary)
-            self._since = self._reported_at = None
+            self._since = None
+            self._reported_at = None
             return
         self._since = now if self._since is None else self._since
         is_new = self._reported_at is None or now >= self._reported_at + AGAIN_SECONDS

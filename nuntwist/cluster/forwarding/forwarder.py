@@ -141,10 +141,21 @@ class Forwarder(WriteForwarder):
         # The commands that are not sent yet, by session.
         self._queue: dict[Session, list[_Entry]] = {}
         self._requests: dict[int, _Open] = {}
-        self._session = self._last = 0
+        # The id of the forwarding session on the primary; 0 if there is none.
+        self._session = 0
+        # The number of the last request in that session.
+        self._last = 0
         self._opening: Outcome | None = None
-        self._is_opening = self._is_pausing = self._is_held = False
-        self.pending = self._size = 0
+        # Whether the primary has been asked for a session, and has not responded.
+        self._is_opening = False
+        # Whether a pause that the primary has asked for is running.
+        self._is_pausing = False
+        # Whether hold() has suspended the forwarding.
+        self._is_held = False
+        # The number of commands that are queued or wait for their outcome.
+        self.pending = 0
+        # The size of those commands, in bytes.
+        self._size = 0
         self._without_room: dict[Session, None] = {}
 
     # -- incoming commands -------------------------------------------------------------------

@@ -143,7 +143,8 @@ class SyncReceiver:
             done.addErrback(self._failed, staged)
 
     def _installed(self) -> None:
-        self._staged = self._common = None
+        self._staged = None
+        self._common = None
         self.is_wanted = False
         self.on_installed()
 

@@ -110,9 +110,13 @@ class PeerProtocol(Protocol):
     peer: Peer | None = field(default=None, init=False)
     _timer: IDelayedCall | None = field(default=None, init=False)
     accepted = True
-    heard = _made_at = _sent_at = 0.0
+    heard = 0.0
+    _made_at = 0.0  # When the connection was made.
+    _sent_at = 0.0  # When something was last sent to the peer.
     _line = b""
-    _has_responded = _is_settled = _has_ended = False
+    _has_responded = False  # Whether the peer has sent any part of its handshake.
+    _is_settled = False  # Whether the outcome of the handshake has been reported.
+    _has_ended = False
 
     def __post_init__(self) -> None:
         self.connecting = self.handshake.connecting
@@ -129,7 +133,8 @@ class PeerProtocol(Protocol):
         # The TCP user timeout also ends a connection whose peer does not read. It must not be
         # shorter than the silence timeout, or a busy peer would look like a dead one.
         set_socket_options(self.transport, round(self.silence * 1000))
-        self._made_at = self.heard = self.clock.seconds()
+        self._made_at = self.clock.seconds()
+        self.heard = self._made_at
         self._set_timer(self.beat, self._check)
         if self.connecting:
             self.transport.write(self.handshake.opening)

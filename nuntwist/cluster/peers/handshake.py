@@ -121,7 +121,8 @@ class Handshake:
         self.peer: Peer | None = None
         self.refusal: str | None = None
         self.opening = self._mine + b"\n"
-        self._node = self._run = 0
+        self._node = 0  # The node id in the peer's greeting.
+        self._run = 0  # The id of the peer's process, from the same greeting.
 
     def receive(self, line: bytes) -> bytes:
         """Handle a received line, given without its newline.

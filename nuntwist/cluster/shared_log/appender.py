@@ -61,7 +61,8 @@ class Appender:
         self.took = 0.0
         self.reach = 0
         self.appended_at = self.heard_at
-        self._has_ended = self._is_heartbeat_due = False
+        self._has_ended = False
+        self._is_heartbeat_due = False
         # The records that are not in a batch yet, each with the index of its last log entry.
         self._waiting: deque[tuple[int, bytes]] = deque()
         self._size = 0
@@ -116,7 +117,8 @@ class Appender:
         """Stop appending, because this node is no longer primary. If an append in flight still
         succeeds, this node reads it back from the shared log like any other secondary."""
         self._has_ended = True
-        self._journal.oplog.written = self._journal.congestion = None
+        self._journal.oplog.written = None
+        self._journal.congestion = None
         self._fail_confirmations()
 
     def refused(self) -> None:

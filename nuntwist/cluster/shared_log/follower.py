@@ -58,14 +58,19 @@ class Follower:
         self._replica = replica
         self._identity = identity
         self._secret = secret
-        self.number = self.known = 0
+        self.number = 0
+        self.known = 0
         self.head: EngineEntry | None = None
         self.newest: EngineEntry | None = None
         self.lacks: str | None = None
         self.is_divergent = False
         self.common: int | None = None
-        self._newest_number = self._checksum = self._size = self._missed = 0
-        self._is_located = self._is_in_doubt = False
+        self._newest_number = 0  # The number of the newest engine entry that was seen.
+        self._checksum = 0  # The checksum of the last engine entry that was processed.
+        self._size = 0  # The size of that entry, in bytes.
+        self._missed = 0  # The consecutive reads that have lacked the next entry.
+        self._is_located = False  # Whether this node's position in the engine's log is known.
+        self._is_in_doubt = False  # Whether the last processed entry must be verified again.
         self._pieces: list[bytes] = []
         self._offered: tuple[int, bytes] | None = None
         # The number and the epoch of the highest entry that this process has ever processed.

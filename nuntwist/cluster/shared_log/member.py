@@ -124,13 +124,17 @@ class SharedLogMember:
         peers.handlers[Standing] = self._standing_received
         self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
-        self.running = self._is_stopping = False
+        self.running = False
+        self._is_stopping = False
         self._tasks: list[Deferred[None]] = []
         self._sleep: Deferred[None] | None = None
         self._disk_trouble: str | None = None
         self._addresses: set[str] = set()
-        self._resigned = self._heard_number = self._last_followed = 0
-        self._has_claimed = self._has_twin = False
+        self._resigned = 0  # The last epoch in which this node resigned as primary.
+        self._heard_number = 0  # The value of follower.known when it was last checked.
+        self._last_followed = 0  # The process that this node last followed as its primary.
+        self._has_claimed = False  # Whether this process has ever claimed an epoch.
+        self._has_twin = False  # Whether another process was found to use this node's identity.
         self._takeover = Takeover(self._election_timeout, clock, rng)
         self._heartbeats = Heartbeats(self._election_timeout, clock)
         self._not_before = clock.seconds()

@@ -100,7 +100,8 @@ class Takeover:
 
     def wait_again(self) -> None:
         """Restart the election timer, because the silence so far was not the primary's fault."""
-        self._heard_at = self._since = self._clock.seconds()
+        self._heard_at = self._clock.seconds()
+        self._since = self._heard_at
 
     def stop_waiting(self) -> None:
         """Expire the election timer at once, because the primary has resigned."""
@@ -166,9 +167,11 @@ class Heartbeats:
         self._timeout = timeout
         self._clock = clock
         self._candidates: dict[str, None] = {}
-        self._epoch = self._reach = 0
+        self._epoch = 0  # The epoch at the last check.
+        self._reach = 0  # How many nodes were heard at the last check.
         self._misses_candidate = False
-        self._changed_at = self._interval = 0.0
+        self._changed_at = 0.0  # When the epoch or that number last changed.
+        self._interval = 0.0  # The current time between two heartbeats, in seconds.
 
     @property
     def candidates(self) -> Set[str]:

@@ -132,7 +132,8 @@ class _Connection:
         self._lock = threading.Lock()
         self._wait_cancelled = False
         self._mark = uuid4().hex
-        self.has_standby = self.has_asynchronous_standby = False
+        self.has_standby = False  # Whether the server has a synchronous standby.
+        self.has_asynchronous_standby = False  # Whether it has only asynchronous ones.
 
     def connect(self) -> psycopg.Connection[Any]:
         """Connect unless connected. Each new connection checks its server's durability settings."""

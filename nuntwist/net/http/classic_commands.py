@@ -57,8 +57,10 @@ class CommandRequest:
         self._parts: deque[bytes] = deque()
         # How many more commands may run before the client must have logged in.
         self._allowed = MAX_WITHOUT_LOGIN
-        self._body_size = self._size = 0
-        self._done = self._is_running = False
+        self._body_size = 0  # The size of the request body, in bytes.
+        self._size = 0  # The size of the response so far, in bytes.
+        self._done = False  # Whether the response was sent, or the request has ended without one.
+        self._is_running = False  # Keeps _run_parts from being entered recursively.
         self._session = Session(
             self, MARKED, SessionIdentity(peer, may_be_admin=admits_admin(request))
         )

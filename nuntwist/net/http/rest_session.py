@@ -259,7 +259,8 @@ class EventStream(HttpExchange):
 
     def finished(self) -> None:
         cancel_timer(self._timer)
-        self._timer = self.request.producer = None
+        self._timer = None
+        self.request.producer = None
         super().finished()
 
     # -- flow control, called by the transport -------------------------------------------------

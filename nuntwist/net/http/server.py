@@ -107,7 +107,9 @@ class HttpRequest(Request):
 
     channel: Any
     target = b""
-    head_size = body_size = body_limit = 0
+    head_size = 0
+    body_size = 0
+    body_limit = 0
 
     def parseCookies(self) -> None:
         """Parse no cookies: the node uses none, and one header can hold thousands."""
@@ -141,7 +143,9 @@ class HttpRequest(Request):
             if values := self.requestHeaders.getRawHeaders(name):
                 remaining.setRawHeaders(name, values)
         self.requestHeaders = remaining
-        self.uri = self.path = self.target = b""
+        self.uri = b""
+        self.path = b""
+        self.target = b""
         self.args = {}
         self.content = BytesIO()
 
@@ -239,7 +243,8 @@ class HttpConnection(HTTPChannel):
     """The address of the client that sent the current request, which may be behind a proxy."""
     _account: CpuAccount | None = None
     """The scheduler's record of the CPU time used by the client that sent the current request."""
-    _has_begun = _is_queued = False
+    _has_begun = False  # Whether the client has begun its first request.
+    _is_queued = False  # Whether buffered input is waiting for the scheduler.
     _is_responding = False
     """Whether a request is being handled, so that parsing the next request must wait."""
     _is_output_full = False
@@ -542,7 +547,8 @@ class HttpConnection(HTTPChannel):
         if advice:
             self._policy.report("oversized", self.client_address, advice)
         # Setting paused makes Twisted's parser stop after the current line.
-        self.is_closing = self.paused = True
+        self.is_closing = True
+        self.paused = True
         self._policy.forget(self)
         request = self.requests[-1] if self.requests else None
         for_page = busy_response(self._input) if (status, text) == OVERLOADED else None

@@ -83,7 +83,9 @@ class AppProcess(ChildProcess):
     ) -> None:
         super().__init__(reactor, clock)
         self.executions: dict[int, Execution] = {}
-        self.has_loaded = self.is_retired = self.is_exclusive = False
+        self.has_loaded = False
+        self.is_retired = False
+        self.is_exclusive = False
         self._on_change = on_change
         self._on_outcome = on_outcome
         self._on_exit = on_exit

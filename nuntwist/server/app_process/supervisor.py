@@ -48,7 +48,8 @@ class AppSupervisor(Executor):
         # The job runner starts one job at a time that must run alone.
         self._suspect: Execution | None = None
         self._may_spawn = False
-        self._spawned_at = self._delay = 0.0
+        self._spawned_at = 0.0
+        self._delay = 0.0  # The delay before the last restart, in seconds.
         self._restart: IDelayedCall | None = None
 
     def start_spawning(self) -> None:
@@ -95,7 +96,8 @@ class AppSupervisor(Executor):
     def abandon(self, execution: Execution) -> None:
         """Retire the process of a task, which is the only way to end the task's thread."""
         if execution is self._suspect:
-            self._suspect = execution.on_end = None
+            self._suspect = None
+            execution.on_end = None
             return
         super().abandon(execution)
         self._counters.threads_abandoned += 1
@@ -153,7 +155,8 @@ class AppSupervisor(Executor):
         self._processes.append(process)
         if suspect is not None:
             self._suspect = None
-            process.is_exclusive = process.is_retired = True
+            process.is_exclusive = True
+            process.is_retired = True
             process.run(suspect)
 
     def _on_change(self) -> None:

@@ -25,7 +25,8 @@ class Watchdog:
 
     def __init__(self, clock: IClock, on_silence: Callable[[], None]) -> None:
         self._on_silence = on_silence
-        self.silence = self._limit = 0.0
+        self.silence = 0.0
+        self._limit = 0.0  # How long the silence may last, in seconds.
         self._ticks = LoopingCall(self._tick)
         self._ticks.clock = clock
 

@@ -119,7 +119,8 @@ class WorkerProcess(ChildProcess):
         self._takes_clients = False
         self._obstacle: str | None = None
         self.restarts = 0
-        self._started_at = self._delay = 0.0
+        self._started_at = 0.0
+        self._delay = 0.0  # The delay before the last restart, in seconds.
 
     def start(self) -> None:
         """Start the process, with an empty data directory."""

@@ -25,9 +25,10 @@ class LogContents:
         # stays short.
         self._epochs: list[tuple[Epoch, int]] = []
         self._epoch = NO_EPOCH
-        # The last log index that was appended, and the last one that was written to a file. Records
-        # in between wait in memory for a flush to end.
-        self._last = self._written = 0
+        self._last = 0  # The last log index that was appended.
+        # The last log index that was written to a file. Later records wait in memory for a flush to
+        # end.
+        self._written = 0
         # The last log index in the segments that a thread is removing; 0 if it is removing none.
         self._dropping = 0
 

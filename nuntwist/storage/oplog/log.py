@@ -129,7 +129,8 @@ class FileOplog(LogContents):
     def _reset(self) -> None:
         super()._reset()
         # IOplog describes the public attributes.
-        self.base = self.committed = 0
+        self.base = 0
+        self.committed = 0
         self.last_stamp = 0
         self.size = 0
         self.appended = 0
@@ -262,7 +263,8 @@ class FileOplog(LogContents):
     def _update_end(self) -> None:
         """Recompute the last log index and the size from the segments, which must all be
         flushed."""
-        self._last = self._written = self._segments[-1].last
+        self._last = self._segments[-1].last
+        self._written = self._last
         self._set_flushed(self._last)
         self._flushing_up_to = min(self._flushing_up_to, self._last)
         del self._epochs[self._epochs_up_to(self._last) :]
@@ -378,7 +380,8 @@ class FileOplog(LogContents):
         segment.size = offset + size
         self.size += size
         self.appended += size
-        self._written = segment.last = last
+        self._written = last
+        segment.last = last
         if offset >= segment.next_indexed:
             segment.index_record(first, offset)
             self._write_back.grown(handle, self.appended)

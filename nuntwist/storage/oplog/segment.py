@@ -164,7 +164,8 @@ class Segment:
         :param limit: the maximum bytes. The first record is included even if it is longer.
         :raise ValueError: if no record begins right after the log index.
         """
-        begin = end = 0
+        begin = 0
+        end = 0
         for head, _, offset in self._records_after(after):
             following = offset + HEAD_SIZE + head.length
             if head.first <= after or (begin and following - begin > limit):

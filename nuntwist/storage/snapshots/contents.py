@@ -190,7 +190,8 @@ def find_changed(
         count = count + 1
         size = size + len(entry[VALUE] or b"")
         if count >= SLICE or size > SLICE_BYTES:
-            count = size = 0
+            count = 0
+            size = 0
             yield None
     if reached >= until:
         changed.update(found)
@@ -226,7 +227,8 @@ class Loader:
     def __init__(self, database: StoredDatabase, header: SnapshotHeader) -> None:
         self._database = database
         self._base_entries = header.base_entries
-        self._size = database.saved_size = SnapshotSize()
+        self._size = SnapshotSize()
+        database.saved_size = self._size
         # The keys read so far from the snapshot's full part (base), or None once the base is
         # loaded. `_before` holds the keys that existed before loading, which only $admin has.
         self._keys: list[bytes] | None = []

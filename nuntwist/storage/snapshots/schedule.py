@@ -73,5 +73,6 @@ class Schedule(Timer):
         self._round = None
         self._has_failed = True
         delay = min(self._every, RETRY_SECONDS)
-        self._next = self._not_before = self._clock.seconds() + delay
+        self._next = self._clock.seconds() + delay
+        self._not_before = self._next
         self._logger.warn("the next attempt to take snapshots is in {delay:g} s", delay=delay)

@@ -48,7 +48,8 @@ class SimulatedVoter:
         self.reluctant = False
         self.can_write = True
         self.handlers: dict[type, Any] = {}
-        self.address_of = self.names = address_of
+        self.address_of = address_of
+        self.names = address_of
         self.highest_number = 0
         self.election = room.kind.make(self)
 
@@ -275,7 +276,8 @@ class ElectionConformance(One):
     ) -> None:
         """The other secondary still hears from the primary, so it does not vote for the node that
         was cut off."""
-        before = primary, _ = three.primary, max(three.won)
+        primary = three.primary
+        before = primary, max(three.won)
         node_id = next(me for me in three.ids if me != primary)
         three.isolate(node_id)
         if reaches_the_other:

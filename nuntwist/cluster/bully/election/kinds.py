@@ -65,7 +65,8 @@ class BullyElection:
         self._voter = voter
         self._peers = voter.peers
         self._confirming: list[tuple[float, Deferred[None]]] = []
-        self._is_started = self._is_running = False
+        self._is_started = False
+        self._is_running = False  # Keeps _run from being entered recursively.
         self._timer: IDelayedCall | None = None
         self._timer_due = 0.0
 

@@ -62,7 +62,8 @@ class Primary:
         self._replica = replica
         self._offer_full_sync = offer_full_sync
         self.changes: MemberChanges | None = None
-        self.committed = self._begins = 0
+        self.committed = 0
+        self._begins = 0  # The log index at which this primary's epoch begins.
         self.replication_time = 0.0
         self._peers.handlers |= {LogSummary: self._begin_stream, AppendReply: self._acknowledged}
         voter.oplog.written = self._written if voter.peers.is_followed else None

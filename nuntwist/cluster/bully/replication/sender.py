@@ -102,7 +102,8 @@ class LogSender:
         self._log = log
         self._number = number
         self._send = send
-        self._largest_flow_limit = self._flow_limit = flow_limit
+        self._largest_flow_limit = flow_limit
+        self._flow_limit = flow_limit  # How many bytes may be unacknowledged at present.
         self._fastest = float("inf")
         self._clock = clock
         self._in_flight: deque[tuple[int, int, float]] = deque()
@@ -137,7 +138,8 @@ class LogSender:
             self._send(Truncate(self._number, common))
         else:
             self.is_streaming = True
-            self._sent = self.appended = common
+            self._sent = common
+            self.appended = common
             self.flow()
             if not self._in_flight:
                 self._send_commit_index()
