@@ -15,8 +15,9 @@ used, because importing the server code is slow. Read this module first, then th
   :mod:`nuntwist.client`, through the helpers in ``python_client``.
 - ``exec`` has ``create-db``, ``exec`` and ``signing-keys``, which send classic commands and print
   the response as ``Response "..."``.
-- ``backup`` has ``backup``, ``restore`` and ``export``; ``import_data`` has ``import``. They
-  transfer an archive (the backup format) in chunks. ``archive_files`` opens the file or S3 object.
+- ``backup``, ``restore``, ``export`` and ``import_data`` have one subcommand each, and share the
+  options in ``archive_options``. ``archive_transfer`` moves an archive (the backup format) from or
+  to a node, and ``archive_files`` opens the file or S3 object.
 - ``files/`` manages the files that belong to keys.
 - ``oplog/`` reads and repairs the operation log in a data directory.
 - ``offline_restore`` runs a private node for a restore into a stopped one.
@@ -85,11 +86,11 @@ _BY_TASK: Final = {
     },
     "Back up, move and repair data": {
         "backup": ("backup:backup", "Copy databases of a node into a file"),
-        "restore": ("backup:restore", "Restore a backup into a node, or verify it"),
+        "restore": ("restore:restore", "Restore a backup into a node, or verify it"),
         "backup-app": ("app.backup:backup_app", "Copy the keys, files and accounts of serve"),
         "restore-app": ("app.backup:restore_app", "Restore the keys, files and accounts of serve"),
         "restore-server": ("domain.restore:restore_server", "Rebuild a server from its backups"),
-        "export": ("backup:export", "Write a database as JSON Lines"),
+        "export": ("export:export", "Write a database as JSON Lines"),
         "import": ("import_data:import_data", "Import JSON Lines, Firebase or another server"),
         "oplog": ("oplog:oplog", "Read, check or repair the log of a node"),
     },
@@ -104,6 +105,8 @@ _NEED_UNIX: Final = (
     "start",
     "accounts.command",
     "backup",
+    "restore",
+    "export",
     "import_data",
     "oplog",
     "app.backup",

@@ -34,14 +34,8 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.cli.admin import warn_of_rules
 from nuntwist.cli.archive_files import STANDARD, file_errors, reading
-from nuntwist.cli.backup import (
-    INTERRUPTED,
-    chosen_mode,
-    databases_option,
-    force_option,
-    merge_option,
-    send,
-)
+from nuntwist.cli.archive_options import chosen_mode, databases_option, force_option, merge_option
+from nuntwist.cli.archive_transfer import INTERRUPTED, send
 from nuntwist.cli.classic_client import CommandRefused, RemoteNode, batches, first_line, word
 from nuntwist.cli.exec import STRATEGIES
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, shown

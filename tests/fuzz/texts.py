@@ -20,7 +20,7 @@ from nuntwist.base.addresses import (
     parse_peer,
     split_endpoint,
 )
-from nuntwist.cli import backup, classic_client
+from nuntwist.cli import archive_transfer, classic_client
 from nuntwist.cli.classic_client import RemoteNode, first_line
 from nuntwist.cli.exec import is_error, parts_of, quoted
 from nuntwist.cli.import_data import _Copy
@@ -106,9 +106,9 @@ def response(data: bytes) -> None:
     node = RemoteNode("http://x", "", "", None, 1.0)
     for ask in (
         node.databases,
-        lambda: list(backup._pieces(node, "1")),
-        lambda: backup._send_pieces(node, "1", b"x"),
-        lambda: backup._commit(node, "1"),
+        lambda: list(archive_transfer._pieces(node, "1")),
+        lambda: archive_transfer._send_pieces(node, "1", b"x"),
+        lambda: archive_transfer._commit(node, "1"),
         lambda: _Copy(node, "d", "t").read(None),
     ):
         responses = [(200, data)]

@@ -29,7 +29,8 @@ from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.app.entrypoint import change_owner
 from nuntwist.cli.archive_files import INCOMPLETE, S3, STANDARD, file_errors, reading
-from nuntwist.cli.backup import make_backup, send, verify
+from nuntwist.cli.archive_transfer import send, verify
+from nuntwist.cli.backup import make_backup
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.files.backups import FileRestore

@@ -19,7 +19,7 @@ from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.archive_files import file_errors, reading, scratch_directory
-from nuntwist.cli.backup import send, verify
+from nuntwist.cli.archive_transfer import send, verify
 from nuntwist.cli.files.backup_folder import BackupFolder
 from nuntwist.cli.files.backups import FileRestore
 from nuntwist.cli.offline_restore import private_node

@@ -28,14 +28,14 @@ WITH_A_JOB = "from nuntwist.app import App\napp = App()\n@app.job\ndef work(db):
 PAUSE_AT_COMMIT = """
 import pathlib, sys, time
 if "nuntwist.cli.serve.restore" in sys.orig_argv:
-    from nuntwist.cli import backup
-    commit = backup._commit
+    from nuntwist.cli import archive_transfer
+    commit = archive_transfer._commit
     def pause(*arguments):
         if {has_committed}:
             commit(*arguments)
         pathlib.Path(__file__).unlink()
         time.sleep(600)
-    backup._commit = pause
+    archive_transfer._commit = pause
 """
 
 
