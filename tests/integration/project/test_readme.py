@@ -1,9 +1,14 @@
-"""Follows the README from top to bottom: its commands run unchanged, on the default ports."""
+"""Follows the README as its reader does. Only the ports of the replica set are changed."""
 
 from __future__ import annotations
 
+import os
+import re
 import shlex
+import signal
+import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +16,9 @@ import pytest
 
 from tests.support.browsers.browser import SECONDS, browser, expect, pytestmark
 from tests.support.documents import ROOT, blocks
+from tests.support.processes.harness import wait_until
+from tests.support.processes.launcher import LIMIT, clean_environment
+from tests.support.processes.ports import free_ports
 from tests.support.processes.terminals import ACTIVATE, run, running
 
 __all__ = ["browser", "pytestmark"]
@@ -34,11 +42,10 @@ def logs(page: Any, text: str) -> Any:
 
 
 @pytest.mark.usefixtures("default_ports")
-def test_every_step_of_the_readme_works(browser: Any, tmp_path: Path) -> None:
-    make, create, change, start_tac, change_badly, start_application = blocks(README, "sh")
-    plugin, tac, query = blocks(README, "python")
-    set_and_watch, search = blocks(README, "js")
-    (rule,) = blocks(README, "toml")
+def test_the_steps_with_one_node_work(browser: Any, tmp_path: Path) -> None:
+    make, create, change, start_tac, change_badly, _, _, _, start_application = blocks(README, "sh")
+    plugin, tac = blocks(README, "python")
+    (set_and_watch,) = blocks(README, "js")
     make_run, _make_test = make.splitlines()
     init, dev = start_application.splitlines()
     (tmp_path / ".venv").symlink_to(sys.prefix)
@@ -61,11 +68,65 @@ def test_every_step_of_the_readme_works(browser: Any, tmp_path: Path) -> None:
             run(tmp_path, "nun-db set -d demo score 1")
 
     run(tmp_path, init)
-    for name, addition in (("functions.py", query), ("rules.toml", rule)):
-        with (tmp_path / "notes" / name).open("a") as file:
-            file.write(addition)
     with running(tmp_path, f"{ACTIVATE}exec {dev}", URL):
         page.goto(URL)
-        with logs(page, '["Hello"]'):
-            paste(page, search)
+        other_page = browser.new_page()
+        other_page.goto(URL)
+        other_page.get_by_role("textbox").fill("Hello")
+        other_page.keyboard.press("Enter")
         expect(page.locator("li")).to_have_text(["Hello"])
+
+
+def test_the_watcher_goes_on_when_the_primary_is_killed(tmp_path: Path) -> None:
+    start, kill, stop = blocks(README, "sh")[5:8]
+    # The port 402$n becomes ${ports[21]} if n is 1, and so does the port 4021.
+    start = re.sub(r"\b40([123](?:\$n|[123]))", r"${ports[\1]}", start)
+    slots = [kind + node for kind in "123" for node in "123"]
+    ports = dict(zip(slots, free_ports(9), strict=True))
+    setup = "".join(f"ports[{slot}]={port}\n" for slot, port in ports.items())
+    # A busy machine must cause neither a timeout nor an election.
+    setup += f"shopt -s expand_aliases\nalias nun-db='nun-db --timeout {LIMIT}'\n"
+    environment = clean_environment(NUN_ELECTION_TIMEOUT="4000", TOKEN="secret")
+    # On macOS, mktemp would ignore TMPDIR.
+    setup += "alias mktemp='pwd; true'\n"
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    output = tmp_path / "output"
+    with output.open("w") as file:
+        shell = subprocess.Popen(
+            ["bash", "-e"],
+            cwd=tmp_path,
+            env=environment,
+            stdin=subprocess.PIPE,
+            stdout=file,
+            bufsize=0,
+            start_new_session=True,
+        )
+
+    def enter(commands: str) -> None:
+        assert shell.stdin is not None
+        shell.stdin.write(commands.encode())
+
+    def wait_for_output(text: str) -> None:
+        # One block starts seven processes, one after the other.
+        wait_until(lambda: text in output.read_text() or shell.poll(), text, 5 * LIMIT)
+        assert text in output.read_text()
+
+    def primary_count() -> int:
+        return sum("this node is primary" in log.read_text() for log in tmp_path.glob("*.log"))
+
+    try:
+        enter(ACTIVATE + setup + start)
+        wait_for_output("score\t1")
+        enter(kill)
+        wait_for_output("score\t2")
+        wait_until(lambda: primary_count() > 1, "another primary")
+        enter(stop + "wait\nexit\n")
+        assert shell.wait(LIMIT) == 0
+        wait_until(lambda: not any(tmp_path.glob("*.pid")), "the end of the nodes")
+    finally:
+        with suppress(OSError):
+            os.killpg(shell.pid, signal.SIGKILL)
+        shell.communicate()
+        for pid_file in tmp_path.glob("*.pid"):
+            with suppress(OSError):
+                os.kill(int(pid_file.read_text()), signal.SIGKILL)
