@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import click
 
-from nuntwist.cli.classic_client import (
-    word,
-)
+from nuntwist.cli.classic_client import word
 from nuntwist.cli.files.backup_folder import FOLDER_NAME
 
 

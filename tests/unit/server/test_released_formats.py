@@ -12,6 +12,7 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.storage.data_directory import MemoryFiles
+from nuntwist.storage.oplog.flushed_index import FLUSHED, read_flushed
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.backups import restore
 from tests.support.memory_nodes.restarts import snapshot, start, state, using
@@ -67,3 +68,10 @@ def test_a_snapshot_that_was_split_by_hash_is_loaded_and_replaced_by_a_sorted_on
         snapshot(node)
         assert node.storage.held[1].partitions == partitions
         assert old.isdisjoint(files.names())
+
+
+def test_the_flushed_index_of_a_release_is_read() -> None:
+    """A node would start without it too, but could no longer detect lost entries."""
+    files = MemoryFiles()
+    files.contents[FLUSHED] = bytearray((FORMATS / "2.2.0/data" / FLUSHED).read_bytes())
+    assert read_flushed(files) > 0
