@@ -119,13 +119,15 @@ class Page:
         self._needs_tls = self._audience.tls is not None
         self._heard = self._audience.now
         self._output = _HANDSHAKE
-        self._audience.sockets[own.fileno()] = self
+        # A socket forgets its descriptor if wrapping it in TLS fails.
+        self._descriptor = own.fileno()
+        self._audience.sockets[self._descriptor] = self
         self._audience.poller.register(own, select.POLLIN | select.POLLOUT)
 
     def close(self) -> None:
         """Close the connection."""
         if self._socket is not None:
-            del self._audience.sockets[self._socket.fileno()]
+            del self._audience.sockets[self._descriptor]
             self._socket.close()
             self._socket = None
         self._audience.current.discard(self)

@@ -28,10 +28,13 @@ from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.server.node import Node
 
 GRACE_SECONDS: Final = 5.0
-"""How long a stopping node waits for running requests, and for clients to read their responses."""
+"""How long a stopping node waits for running commands, and for clients to read their responses."""
 STOP_SECONDS: Final = 8.0
 """That wait ends this long after the stop has begun, even if jobs have used part of the time.
 Docker kills a container after 10 s by default."""
+HTTP_SECONDS: Final = 2.0
+"""How long it waits for other HTTP requests, such as those for files and tokens. A paused video
+never finishes, and a single node serves nobody during this wait."""
 CHECK_SECONDS: Final = 0.01
 
 
@@ -159,6 +162,8 @@ class ClientPorts:
         await self.listeners.stopService()
         finishing = [part.finish_all() for part in (self._tcp, self._websocket, self._router.rest)]
         finishing.append(Deferred.fromCoroutine(self._node.routes.finish()))
+        for site in (self._http, self._metrics):
+            finishing.append(Deferred.fromCoroutine(self._finish_requests(site)))
         await gatherResults(finishing)
         # Wait for closing connections too, even if the stop is late. The end of the process would
         # reset a connection with unread input, and the client would lose its last responses.
@@ -172,6 +177,13 @@ class ClientPorts:
                 count=counters.connections,
                 seconds=deadline - stop_began,
             )
+
+    async def _finish_requests(self, site: HttpSite) -> None:
+        deadline = self._clock.seconds() + HTTP_SECONDS
+        site.end_keep_alive()
+        while site.connections and self._clock.seconds() < deadline:
+            await deferLater(self._clock, CHECK_SECONDS)
+        site.refuse_incomplete_requests()
 
 
 def check_keys_for_workers(config: NodeConfig) -> None:

@@ -683,7 +683,9 @@ class NodeService(MultiService):
         return self._ports.listeners, self._workers, self._schedule
 
     async def _disconnect_clients(self, stop_began: float) -> None:
-        workers_stopped = succeed(None) if self._workers is None else self._workers.stopService()
+        workers_stopped = succeed(None)
+        if self._workers is not None:
+            workers_stopped = self._workers.stopService(self._clock.seconds() - stop_began)
         await self._ports.disconnect_clients(stop_began)
         if self._owns_process:
             self._policy.closing.leave_to_exit()

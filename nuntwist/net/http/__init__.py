@@ -4,6 +4,7 @@ In reading order:
 
 - ``router``            selects the handler of a request, and checks its origin
 - ``server``            the HTTP protocol, with size limits and timeouts
+- ``request``           one request, with the limit of its body
 - ``heads``             the limits of a request's headers and query parameters
 - ``responses``         helpers that write responses
 - ``app_routes``        passes a request to a route of an application

@@ -29,8 +29,8 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
 from nuntwist.config import NodeConfig
 from nuntwist.net.http.app_routes import public_host, public_scheme
+from nuntwist.net.http.request import HttpRequest
 from nuntwist.net.http.responses import refuse_for_now, respond
-from nuntwist.net.http.server import HttpRequest
 
 ACCOUNTS_ROOT: Final = b"/accounts/"
 TOKEN_PATH: Final = b"/accounts/token"

@@ -24,9 +24,9 @@ from nuntwist.app.routes.runner import Routes
 from nuntwist.base.fair_limiter import Overloaded
 from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
+from nuntwist.net.http.request import HttpRequest
 from nuntwist.net.http.responses import PLAIN_TEXT, send_response
 from nuntwist.net.http.rest_session import HttpExchange, Problem
-from nuntwist.net.http.server import HttpRequest
 from nuntwist.net.origins import FOREIGN_ORIGIN, Origins, sent_origin
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.jsonrpc import methods

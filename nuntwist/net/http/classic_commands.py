@@ -19,8 +19,8 @@ from typing import Any, Final
 
 from nuntwist.net.connection import LINE_BYTES, RateLimiter, is_over_rate
 from nuntwist.net.connection_slots import slot_of
+from nuntwist.net.http.request import HttpRequest, admits_admin
 from nuntwist.net.http.responses import cors_headers, send_response
-from nuntwist.net.http.server import HttpRequest, admits_admin
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import MARKED, ResponseBody
 from nuntwist.protocol.framing import TOO_LONG, parts_of, split_commands

@@ -25,6 +25,7 @@ from twisted.web.server import Request
 
 from nuntwist.database.json_values import is_json, to_json
 from nuntwist.errors import SHOWN, CommandError, ErrorKind
+from nuntwist.net.http.request import count_client
 from nuntwist.net.http.responses import respond, tags_in
 from nuntwist.net.http.rest_session import (
     REFUSED,
@@ -34,7 +35,6 @@ from nuntwist.net.http.rest_session import (
     Problem,
     ResultStream,
 )
-from nuntwist.net.http.server import count_client
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
@@ -159,6 +159,7 @@ class RestApi:
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
         self._open: dict[HttpExchange, None] = {}
+        self._is_stopping = False
 
     def render(self, request: Request, behind: str | None, peer: str) -> None:
         """Respond to a request, now or later.
@@ -191,6 +192,8 @@ class RestApi:
         self._open[exchange] = None
         request.notifyFinish().addBoth(self._finished, exchange)
         exchange.start(login, call)
+        if self._is_stopping:
+            self._pipeline.connections.finish(exchange.session)
 
     def _finished(self, result: object, exchange: HttpExchange) -> None:
         del self._open[exchange]
@@ -201,6 +204,7 @@ class RestApi:
 
         :return: fires when those without pending output have ended.
         """
+        self._is_stopping = True
         sessions = [exchange.session for exchange in self._open]
         return Deferred.fromCoroutine(self._pipeline.connections.finish_all(sessions))
 

@@ -28,8 +28,8 @@ from nuntwist.errors import Error, ErrorKind
 from nuntwist.net.connection import RateLimiter, is_over_rate
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.connection_slots import slot_of
+from nuntwist.net.http.request import admits_admin
 from nuntwist.net.http.responses import encoded, is_current, respond
-from nuntwist.net.http.server import admits_admin
 from nuntwist.net.timeouts import PING_SECONDS, unsent_bytes
 from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.pipeline.pipeline import Pipeline

@@ -31,11 +31,11 @@ from nuntwist.net.http.console import CONSOLE, console_paths, console_response
 from nuntwist.net.http.nuntwist_js import MODULES, module_response
 from nuntwist.net.http.openapi import OPENAPI, OPENAPI_HEADERS, describe
 from nuntwist.net.http.public_dir import PublicFiles
+from nuntwist.net.http.request import HttpRequest, count_client
 from nuntwist.net.http.responses import cors_headers, refuse_for_now, send_file, send_response
 from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.rest_session import Problem
-from nuntwist.net.http.server import HttpRequest, count_client
 from nuntwist.net.http.uploads import FILES_ROOT, FileRequest
 from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, NULL, Origins, sent_origin
 from nuntwist.pipeline.pipeline import Pipeline

@@ -11,22 +11,21 @@ is not read.
 All input that a connection holds counts towards the node's memory limit: the head and the body of
 its request, and the bytes behind them. A request that has to wait keeps only the headers that its
 response depends on.
+
+When the node stops, idle connections are closed at once, and the others after their response.
 """
 
 from __future__ import annotations
 
 import re
-import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from functools import cached_property, lru_cache, partial
-from io import BytesIO
+from functools import cached_property, partial
 from typing import Any, Final, NamedTuple
 
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
-from twisted.web.http import HTTPChannel, datetimeToString
-from twisted.web.http_headers import Headers
+from twisted.web.http import HTTPChannel
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
@@ -38,9 +37,10 @@ from nuntwist.net.connection_limits import OVERLOADED, ConnectionPolicy
 from nuntwist.net.connection_slots import IdleState, slot_of
 from nuntwist.net.http import heads
 from nuntwist.net.http.heads import HEAD_TOO_LARGE
-from nuntwist.net.http.responses import SERVER, cors_headers, plain_response
-from nuntwist.net.large_requests import LARGE_BYTES, NO_ROOM
-from nuntwist.net.timeouts import abort_if_abandoned, is_quiet, unsent_bytes
+from nuntwist.net.http.request import HttpRequest
+from nuntwist.net.http.responses import plain_response
+from nuntwist.net.large_requests import NO_ROOM
+from nuntwist.net.timeouts import abort_if_abandoned, has_unread_input, is_quiet, unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.sessions.cpu_usage import CpuAccount
@@ -56,164 +56,10 @@ PIECE: Final = 2048
 """The number of bytes passed to Twisted's parser at a time. It is small because the parser needs
 about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""
 TOO_SLOW: Final = (b"408 Request Timeout", b"the request is too slow\n")
+STOPPING: Final = (b"503 Service Unavailable", b"the node is stopping\n")
 NO_MEMORY: Final = (b"503 Service Unavailable", NO_ROOM + b"\n")
-RESPONSE_DEPENDS_ON: Final = (
-    b"accept",
-    b"accept-encoding",
-    b"if-match",
-    b"if-none-match",
-    b"if-range",
-    b"origin",
-    b"range",
-)
-"""The request headers that are kept while a response is pending. All others are freed when the
-handler returns."""
 HEADER_BYTES: Final = 200
 """The memory overhead of a parsed header in bytes, in addition to its text."""
-_date_of = lru_cache(maxsize=1)(datetimeToString)
-
-
-def count_client(request: Request, behind: str | None) -> bool:
-    """Count a proxied request towards its client's connection limit until the request finishes.
-
-    Return False if there is no room for the client. Direct clients are counted when they connect.
-
-    :param behind: the address of the client behind a trusted proxy; None if there is none.
-    """
-    channel: Any = request.channel
-    return bool(channel.site.policy.connections.admit(channel.transport, behind))
-
-
-def admits_admin(request: Request) -> bool:
-    """Whether a request may log in with the admin's password."""
-    channel: Any = request.channel
-    policy: ConnectionPolicy = channel.site.policy
-    return policy.admits_admin(
-        channel.transport, headers=request.requestHeaders.getRawHeaders, version=request.clientproto
-    )
-
-
-class HttpRequest(Request):
-    """An HTTP request with a limit on the size of its body.
-
-    The URL, the body and most headers are freed when the handler returns, so a handler that
-    responds later must read what it needs first.
-
-    :ivar target: the path and the query, as they were sent.
-    :ivar head_size: the estimated memory of the request line and headers, including copies.
-    :ivar body_size: the estimated memory of the body.
-    :ivar body_limit: the maximum size of the body, in bytes.
-    """
-
-    channel: Any
-    target = b""
-    head_size = 0
-    body_size = 0
-    body_limit = 0
-
-    def parseCookies(self) -> None:
-        """Parse no cookies: the node uses none, and one header can hold thousands."""
-
-    def gotLength(self, length: int | None) -> None:
-        """Prepare for the body, when all headers have arrived.
-
-        Twisted would open a temporary file for a body of over 100,000 bytes or of unknown length. A
-        client could then use up a second descriptor just by sending headers.
-        """
-        self.content = BytesIO()
-        self.target = self.channel.target
-        self.body_limit = self.channel.site.body_limit_of(self.channel.method, self.target)
-        self._check_size(length or 0)
-
-    def handleContentChunk(self, data: bytes) -> None:
-        self.body_size += len(data)
-        if self._check_size(self.body_size):
-            super().handleContentChunk(data)
-
-    def hold(self, size: int) -> None:
-        """Count ``size`` bytes towards the memory limit in place of the body, until the response is
-        finished."""
-        self.body_size = size
-        self.channel.count_input()
-
-    def drop_input(self) -> None:
-        """Free the URL, the body, and all headers that are not needed to build the response."""
-        remaining = Headers()
-        for name in RESPONSE_DEPENDS_ON:
-            if values := self.requestHeaders.getRawHeaders(name):
-                remaining.setRawHeaders(name, values)
-        self.requestHeaders = remaining
-        self.uri = b""
-        self.path = b""
-        self.target = b""
-        self.args = {}
-        self.content = BytesIO()
-
-    def drop_heads(self) -> None:
-        """Free all request and response headers. Call this once a long-lived response, such as an
-        event stream, has sent its headers."""
-        self.requestHeaders = Headers()
-        self.responseHeaders = Headers()
-        self.head_size = 0
-        self.hold(0)
-
-    def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
-        """Run a complete request, unless its body was refused and discarded."""
-        if not self.channel.is_closing:
-            # Escape semicolons: Twisted treats them as query separators, which would alter a key.
-            super().requestReceived(command, path.replace(b";", b"%3B"), version)
-
-    def process(self) -> None:
-        """Render the root resource. It routes all paths, so Twisted need not traverse them."""
-        if self.path == b"*":
-            super().process()
-            return
-        self.site = self.channel.site
-        self.setHeader(b"date", _date_of(int(time.time())))
-        try:
-            self.render(self.channel.site.resource)
-        except Exception:
-            self.processingFailed(Failure())
-        if not self.finished:
-            self.drop_input()
-
-    def write(self, data: bytes) -> None:
-        """Send a part of the response body. The first part is sent in one write with the
-        headers."""
-        if self.startedWriting or self.channel is None:
-            super().write(data)
-            return
-        # Only GET is refused, because the client of another method must learn what it has done.
-        if len(data) > LARGE_BYTES and self.method == b"GET":
-            data = self._admit_response(data)
-        # Hide Twisted's name and version, also in the responses that Twisted generates.
-        self.setHeader(b"server", SERVER)
-        super().write(data)
-        self.channel.write(b"")
-
-    def _admit_response(self, body: bytes) -> bytes:
-        """Return a whole body if there is room for it. Otherwise change the response to 503."""
-        policy: ConnectionPolicy = self.channel.site.policy
-        is_whole = self.responseHeaders.hasHeader(b"content-length")
-        if not is_whole or policy.output_memory.admits(self.channel, len(body)):
-            return body
-        policy.report("requests_refused", f"{self.channel.client_address}, for {len(body)} bytes")
-        self.setResponseCode(503)
-        self.responseHeaders = Headers({name: [value] for name, value in cors_headers(self)})
-        self.setHeader(b"retry-after", b"5")
-        self.setHeader(b"content-length", b"%d" % len(NO_ROOM))
-        return NO_ROOM
-
-    def _check_size(self, size: int) -> bool:
-        limit = self.body_limit
-        if size > limit:
-            self.content = BytesIO()
-            text = b"a body may have at most %d bytes\n" % limit
-            advice = f"the limit of {limit:,} bytes is fixed, unless it is the max_bytes of a route"
-            if limit == self.channel.site.body_limit:
-                advice = f"raise NUN_MAX_LINE, or the max_bytes of the route, above {limit:,} bytes"
-            self.channel.refuse(b"413 Content Too Large", text, advice)
-        return size <= limit and not self.channel.is_closing
 
 
 class _Endpoints(NamedTuple):
@@ -261,6 +107,7 @@ class HttpConnection(HTTPChannel):
 
     def connectionMade(self) -> None:
         self._policy = self.site.policy
+        self.site.connections[self] = None
         self.limiter = RateLimiter(self._policy)
         self._policy.handshakes.start(self)
         super().connectionMade()
@@ -405,6 +252,7 @@ class HttpConnection(HTTPChannel):
             self._policy.forget(self)
             self.transport.resumeProducing()
             self.transport.unregisterProducer()
+            del self.site.connections[self]
             switch_protocol(transport, self.site.frames.buildProtocol(None), data)
 
     def _parse(self) -> None:
@@ -496,6 +344,8 @@ class HttpConnection(HTTPChannel):
     def writeHeaders(self, version: bytes, code: bytes, reason: bytes, headers: Any) -> None:
         """Hold back the status line and headers until the next ``write``, so that a short response
         takes only one system call."""
+        if self.site.is_stopping:
+            headers.setRawHeaders(b"connection", [b"close"])
         lines = [b"%b %b %b" % (version, code, reason)]
         lines += [
             name + b": " + value for name, values in headers.getAllRawHeaders() for value in values
@@ -593,6 +443,8 @@ class HttpConnection(HTTPChannel):
         self._buffer = b""
         self.session = None
         self._policy.commands.start(self)
+        if self.site.is_stopping:
+            self.persistent = False
         if self.persistent:
             self._is_responding = False
         super().requestDone(request)
@@ -630,6 +482,17 @@ class HttpConnection(HTTPChannel):
             return None
         return peer_name(self.transport)
 
+    def close_if_idle(self) -> None:
+        """Close the connection, unless a request is arriving or running."""
+        has_request = self.requests or self._input or self._buffer.strip(b"\r\n")
+        if not (self.is_closing or has_request or has_unread_input(self.transport)):
+            self.loseConnection()
+
+    def refuse_if_incomplete(self) -> None:
+        """Refuse a request that has not begun to run, because the node is stopping."""
+        if not self._is_responding:
+            self.refuse(*STOPPING)
+
     def loseConnection(self) -> None:
         self.is_closing = True
         self._input = b""
@@ -643,6 +506,7 @@ class HttpConnection(HTTPChannel):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.is_closing = True
+        self.site.connections.pop(self, None)
         self._policy.connection_lost(self, reason, "HTTP")
         super().connectionLost(reason)
         # The decoder refers to this object. Break that cycle: it would never be collected if
@@ -660,6 +524,8 @@ class HttpSite(Site):
     :param pipeline: its scheduler decides when input is parsed.
     :param route_limit: returns the body limit of the route for a method and a URL, or None.
     :ivar frames: the WebSocket factory; None if this port accepts no WebSocket connections.
+    :ivar connections: the open connections, as an ordered set.
+    :ivar is_stopping: whether each connection is closed after its current response.
     """
 
     noisy = False
@@ -690,6 +556,19 @@ class HttpSite(Site):
         self.pipeline = pipeline
         self.body_limit = body_limit
         self._route_limit = route_limit
+        self.connections: dict[HttpConnection, None] = {}
+        self.is_stopping = False
+
+    def end_keep_alive(self) -> None:
+        """Close the idle connections now, and each other one after its current response."""
+        self.is_stopping = True
+        for connection in tuple(self.connections):
+            connection.close_if_idle()
+
+    def refuse_incomplete_requests(self) -> None:
+        """Refuse the requests that are still arriving, so that none runs on a stopped node."""
+        for connection in tuple(self.connections):
+            connection.refuse_if_incomplete()
 
     def body_limit_of(self, method: bytes, target: bytes) -> int:
         """Return the maximum body size for a request to the given URL path and query."""

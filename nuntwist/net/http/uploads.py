@@ -42,9 +42,9 @@ from nuntwist.net.http.downloads import (
     begin_download,
     forget_file_headers,
 )
+from nuntwist.net.http.request import HttpRequest, count_client
 from nuntwist.net.http.responses import respond, send_response
 from nuntwist.net.http.rest_session import TOO_MANY, Problem
-from nuntwist.net.http.server import HttpRequest, count_client
 from nuntwist.operations.uploads import URL_SECONDS
 from nuntwist.pipeline.pipeline import Pipeline
 

@@ -31,8 +31,10 @@ from nuntwist.server.workers.channel import Channel
 
 DIRECTORY: Final = "workers"
 """The subdirectory of the node's data directory that holds the workers' data directories."""
-STOP_SECONDS: Final = 10.0
-"""How long a worker may take to stop, before it is killed."""
+STOP_SECONDS: Final = 9.0
+"""A worker is killed if it still runs this long after the node has begun to stop."""
+MIN_STOP_SECONDS: Final = 3.0
+"""The time that a worker gets for its running requests, however late it is asked to stop."""
 METRICS_SECONDS: Final = 2.0
 """How long a request for metrics waits for a worker."""
 SILENT_SECONDS: Final = 10.0
@@ -261,11 +263,15 @@ class Workers(Service):
         for process in self._processes:
             self._reactor.callWhenRunning(process.start)
 
-    def stopService(self) -> Deferred[None]:
-        """Stop the workers; fires with None when all have exited, and their data is removed."""
+    def stopService(self, seconds_used: float = 0.0) -> Deferred[None]:
+        """Stop the workers; fires with None when all have exited, and their data is removed.
+
+        :param seconds_used: how long the node has been stopping already.
+        """
         super().stopService()
+        seconds = max(MIN_STOP_SECONDS, STOP_SECONDS - seconds_used)
         stopped: Deferred[Any] = DeferredList(
-            [process.stop(STOP_SECONDS) for process in self._processes]
+            [process.stop(seconds) for process in self._processes]
         )
         return stopped.addCallback(lambda _: remove_worker_data(self._dbs_dir))
 

@@ -26,7 +26,7 @@ probe.thread_time = lambda: time.thread_time() / 10 + sum(planted)
 """Setup code that divides the measured CPU time by ten and adds the simulated delays in
 ``planted``, so that only a planted bug can exceed the time limit."""
 AFTER_MANY_CHUNKS = """
-from nuntwist.net.http.server import HttpRequest
+from nuntwist.net.http.request import HttpRequest
 handle = HttpRequest.handleContentChunk
 def handle_with_fault(request, data):
     handle(request, data)

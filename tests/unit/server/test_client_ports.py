@@ -11,9 +11,10 @@ from nuntwist.config import NodeConfig
 from nuntwist.server.client_ports import ClientPorts
 from nuntwist.sessions import lifecycle
 from nuntwist.sessions.input import Reason
-from nuntwist.testing import MemoryNode
+from nuntwist.testing import UPGRADE, Connection, MemoryNode
 
 CLOSE_FRAME = "<opcode 8>"
+PING = b"POST / HTTP/1.1\r\nHost: test\r\nContent-Length: 4\r\n\r\nping"
 
 
 @pytest.fixture
@@ -35,6 +36,7 @@ def ports(node: MemoryNode) -> ClientPorts:
     )
     node.lines = ports._tcp
     node.frames = ports._websocket
+    node.site = ports._http
     return ports
 
 
@@ -98,3 +100,65 @@ def test_a_stopping_node_refuses_a_late_handshake(node: MemoryNode, ports: Clien
     stop(node, ports)
     assert node.ws().handshake.startswith(b"HTTP/1.1 503 ")
     assert node.node.counters.connections == 0
+
+
+@pytest.mark.parametrize("sent", [b"", PING], ids=["unused", "used"])
+def test_an_idle_http_connection_is_closed_at_once(
+    node: MemoryNode, ports: ClientPorts, sent: bytes
+) -> None:
+    client = Connection(node, node.site)
+    client.deliver(sent)
+    stopped = stop(node, ports)
+    node.clock.advance(0.1)
+    assert client.closed
+    assert stopped.called
+
+
+@pytest.mark.parametrize("cut", [3, 20, -2], ids=["request line", "headers", "body"])
+def test_an_arriving_http_request_is_answered_but_not_the_next_one(
+    node: MemoryNode, ports: ClientPorts, cut: int
+) -> None:
+    client = Connection(node, node.site)
+    client.deliver(PING[:cut])
+    stopped = stop(node, ports)
+    node.clock.advance(1.5)
+    assert not stopped.called
+    client.deliver(PING[cut:] + PING)
+    node.clock.advance(0.1)
+    response = client.taken()
+    assert response.count(b"pong") == 1
+    assert b"Connection: close" in response
+    assert stopped.called
+
+
+def test_an_http_request_that_stays_incomplete_is_refused(
+    node: MemoryNode, ports: ClientPorts
+) -> None:
+    client = Connection(node, node.site)
+    client.deliver(PING[:-2])
+    stopped = stop(node, ports)
+    node.clock.advance(2.1)
+    assert client.taken().startswith(b"HTTP/1.1 503 ")
+    assert stopped.called
+
+
+def test_an_event_stream_that_begins_during_a_stop_is_ended(
+    node: MemoryNode, ports: ClientPorts
+) -> None:
+    node.admin("create-db d t").close()
+    client = Connection(node, node.site)
+    client.deliver(b"GET /v1/db/d/events?watch=k HTTP/1.1\r\nHost: test\r\n")
+    stopped = stop(node, ports)
+    client.deliver(b"Authorization: Bearer t\r\n\r\n")
+    node.clock.advance(0.1)
+    assert client.taken().startswith(b"HTTP/1.1 200 ")
+    assert stopped.called
+
+
+def test_the_http_port_forgets_a_connection_that_becomes_a_websocket(
+    node: MemoryNode, ports: ClientPorts
+) -> None:
+    client = Connection(node, node.site)
+    client.deliver(UPGRADE % b"/v1/ws")
+    assert client.taken().startswith(b"HTTP/1.1 101 ")
+    assert not node.site.connections

@@ -151,6 +151,17 @@ def test_a_stop_leaves_no_timer(child: Child) -> None:
     assert (child.signals, child.clock.getDelayedCalls()) == (["TERM"], [])
 
 
+@pytest.mark.parametrize(("seconds_used", "seconds_left"), [(0, 9), (5, 4), (60, 3)])
+def test_a_worker_is_killed_when_the_time_of_the_stop_is_used_up(
+    child: Child, seconds_used: float, seconds_left: float
+) -> None:
+    child.workers.stopService(seconds_used)
+    child.clock.advance(seconds_left - 0.1)
+    assert child.signals == ["TERM"]
+    child.clock.advance(0.2)
+    assert child.signals == ["TERM", "KILL"]
+
+
 def test_a_late_response_to_an_abandoned_call_is_ignored(child: Child) -> None:
     results: list[Any] = []
     child.channel.call("ready").addBoth(results.append)
