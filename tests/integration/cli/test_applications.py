@@ -23,6 +23,7 @@ from tests.support.processes.command_line import fetch, is_refused, nun_db, url
 from tests.support.processes.dev import Dev
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
 from tests.support.processes.ports import free_ports
+from tests.support.processes.terminals import ACTIVATE, run, running
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/testing.md"
 READS_A_KEY = """
@@ -76,6 +77,26 @@ def test_without_accounts(nuntwist_db):
 def folder(tmp_path: Path) -> Path:
     assert nun_db("init", str(tmp_path / "notes")).returncode == 0
     return tmp_path / "notes"
+
+
+@pytest.mark.smoke
+def test_init_and_dev_run_an_application_as_the_readme_shows(
+    tmp_path: Path, free_port: int
+) -> None:
+    (commands,) = (block for block in blocks(ROOT / "README.md", "sh") if "nun-db init" in block)
+    init, dev = commands.splitlines()
+    address = f"http://127.0.0.1:{free_port}"
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    run(tmp_path, init)
+    with (
+        running(tmp_path, f"{ACTIVATE}exec {dev} --port={free_port}", "Page:"),
+        client.connect(address, "app") as author,
+        client.connect(address, "app") as reader,
+    ):
+        assert "My application" in httpx.get(address, trust_env=False).text
+        author.set("notes/first", {"text": "Hello"})
+        assert reader.get("notes/first")["text"] == "Hello"
+        assert author.call("roll", {"sides": 2}) in (1, 2)
 
 
 def test_init_writes_nothing_if_a_file_exists(tmp_path: Path) -> None:
