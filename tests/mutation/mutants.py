@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import ast
+import builtins
 import copy
 import gc
 from collections.abc import Iterator
 from dataclasses import dataclass
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import CodeType, FunctionType
 
@@ -28,6 +30,8 @@ _OPERATORS = {
     ast.And: ast.Or,
     ast.Or: ast.And,
 }
+_original_get_code = SourceFileLoader.get_code
+_replaced_code: dict[str, CodeType] = {}
 
 
 @dataclass
@@ -46,6 +50,11 @@ class Mutant:
     def __str__(self) -> str:
         return f"{self.location}: {ast.unparse(self.original)} -> {ast.unparse(self.replacement)}"
 
+    def touches(self, lines: set[int]) -> bool:
+        """Return whether a part of the replaced code is on one of these lines."""
+        own_lines = range(self.original.lineno, self.original.end_lineno + 1)
+        return not lines.isdisjoint(own_lines)
+
     def apply(self) -> None:
         """Change the code of this process. This cannot be undone."""
         # The original stays as dead code, because a function only accepts new code that has the
@@ -59,7 +68,7 @@ class Mutant:
 
 
 class Module:
-    """The syntax tree and the functions of a source file that has already been imported."""
+    """The syntax tree and the existing functions of a source file."""
 
     def __init__(self, path: Path, functions: list[FunctionType]) -> None:
         self.path = path
@@ -77,14 +86,15 @@ class Module:
                 for value in (False, True):
                     yield Mutant(self, statement.lineno, statement.test, ast.Constant(value))
 
-    def record_coverage(self, locations: set[str]) -> None:
-        """Make each statement add its location to a set. This is faster than tracing."""
-        for function in self._functions:
-            function.__globals__["_record_location"] = locations.add
+    def record_coverage(self, wanted: set[str], reached: set[str]) -> None:
+        """Make each wanted statement add its location to a set. This is faster than tracing."""
+        builtins._record_location = reached.add
         replacements = {}
         for statement in _statements(self._tree):
-            probe = ast.parse(f"_record_location('{self.path}:{statement.lineno}')")
-            replacements[statement] = [*probe.body, statement]
+            location = f"{self.path}:{statement.lineno}"
+            if location in wanted:
+                probe = ast.parse(f"_record_location({location!r})")
+                replacements[statement] = [*probe.body, statement]
         self.replace(replacements)
 
     def replace(self, replacements: dict) -> None:
@@ -101,6 +111,13 @@ class Module:
         for function in self._functions:
             if function.__name__ != "<lambda>":
                 function.__code__ = codes.get(_identity(function.__code__), function.__code__)
+        # Some modules are imported only while a test runs.
+        _replaced_code[self._filename] = compiled
+        SourceFileLoader.get_code = _get_code
+
+
+def _get_code(loader: SourceFileLoader, name: str) -> CodeType:
+    return _replaced_code.get(loader.path) or _original_get_code(loader, name)
 
 
 def all_functions() -> list[FunctionType]:

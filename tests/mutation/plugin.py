@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 from _pytest.runner import runtestprotocol
 
+from tests.mutation.changes import changed_lines
 from tests.mutation.mutants import Module, Mutant, all_functions
 
 SOURCES = [
@@ -30,6 +31,7 @@ SOURCES = [
     "nuntwist/app/jobs/*.py",
 ]
 MAX_TEST_SECONDS = 120
+_CHANGES = pytest.StashKey[dict[Path, set[int]]]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -37,8 +39,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--mutants", type=int, default=150, help="the size of the sample")
     add("--seed", type=int, default=1, help="the seed of the sample")
     add("--source", action="append", help="a glob of the files to mutate")
+    add("--since", help="mutate only the lines that have changed since this revision")
     add("--only", default="", help="a regex that selects mutants by their description")
     add("--budget", type=float, default=60, help="CPU seconds of tests for each mutant")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Read the changes first, so that a wrong revision is reported before the slow collection."""
+    if config.option.since is not None:
+        config.stash[_CHANGES] = changed_lines(config.option.since)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -46,15 +55,15 @@ def pytest_runtestloop(session: pytest.Session) -> bool:
     """Print the outcome of each mutant and the totals. Fail unless all mutants are killed."""
     if session.testsfailed:
         raise session.Interrupted("some tests could not be collected")
+    if not session.items:
+        raise pytest.UsageError("no test is selected")
     options = session.config.option
-    functions = all_functions()
-    paths = sorted(path for glob in options.source or SOURCES for path in Path().glob(glob))
-    modules = [Module(path, functions) for path in paths]
-    mutants = [m for module in modules for m in module.mutants() if re.search(options.only, str(m))]
+    candidates = _candidates(session.config)
+    mutants = [mutant for mutant in candidates if re.search(options.only, str(mutant))]
     if not mutants:
-        raise pytest.UsageError("--source and --only select no mutant")
+        raise pytest.UsageError("SINCE, --source and --only select no mutant")
     random.Random(options.seed).shuffle(mutants)
-    baseline = _baseline(session, modules)
+    baseline = _baseline(session, candidates)
     totals = Counter[str]()
     for mutant in mutants[: options.mutants]:
         tests = _covering_tests(mutant, session.items, baseline)
@@ -64,6 +73,19 @@ def pytest_runtestloop(session: pytest.Session) -> bool:
     print(f"Tried {totals.total()} of {len(mutants)} mutants: {dict(totals)}")
     session.testsfailed = totals.total() - totals["killed"]
     return True
+
+
+def _candidates(config: pytest.Config) -> list[Mutant]:
+    """Return the mutants that --source and --since select."""
+    changes = config.stash.get(_CHANGES, None)
+    default_globs = SOURCES if changes is None else map(str, changes)
+    globs = config.option.source or default_globs
+    paths = sorted(path for glob in globs for path in Path().glob(glob))
+    functions = all_functions()
+    mutants = [mutant for path in paths for mutant in Module(path, functions).mutants()]
+    if changes is None:
+        return mutants
+    return [mutant for mutant in mutants if mutant.touches(changes.get(mutant.module.path, set()))]
 
 
 def _in_child(generate: Callable[[], Iterator]) -> list:
@@ -96,16 +118,19 @@ def _passes(test: pytest.Item, cpu_seconds: float = MAX_TEST_SECONDS) -> bool:
     return not any(report.failed for report in runtestprotocol(test, log=False))
 
 
-def _baseline(session: pytest.Session, modules: list[Module]) -> dict[str, dict]:
+def _baseline(session: pytest.Session, mutants: list[Mutant]) -> dict[str, dict]:
     """Return the CPU time and the coverage of each passing test, which pytest's cache retains."""
+    modules = dict.fromkeys(mutant.module for mutant in mutants)
+    wanted = {mutant.location for mutant in mutants}
     digest = hashlib.sha256(b"".join(module.path.read_bytes() for module in modules))
+    digest.update(" ".join(sorted(wanted)).encode())
     cache_key = f"mutation/{digest.hexdigest()}"
     baseline = session.config.cache.get(cache_key, {})
 
     def measure() -> Iterator[tuple[str, dict]]:
         locations: set[str] = set()
         for module in modules:
-            module.record_coverage(locations)
+            module.record_coverage(wanted, locations)
         for test in session.items:
             locations.clear()
             started = time.process_time()
