@@ -14,20 +14,22 @@ SEEDS ?= 1000
 TARGET ?=
 SECONDS_EACH ?= 60
 MINUTES ?= 30
-TESTS ?= tests/unit
+TESTS ?=
+SINCE ?=
 
 .PHONY: help run test test-long test-system pins campaign simulate fuzz stalls mutate demo chat demo-sites bench bench-results bench-compare dist docs site picture format clean
 
 help:
 	@echo "make run            start a node (ARGS='--tcp-address :4014' passes options)"
 	@echo "make test           lint, types, unit tests, and each main feature with real processes"
+	@echo "make test-unit      only unit tests; one file takes seconds (TESTS=tests/unit/net/test_tcp.py)"
 	@echo "make test-long      all tests in memory: also random cases, simulation, fuzzing, coverage"
 	@echo "make test-system    all other tests with real processes: crashes, partitions, browsers"
-	@echo "make campaign       run all cases of the tests that otherwise run a sample (hours)"
+	@echo "make campaign       run all cases of the tests that otherwise run a sample (hours without TESTS)"
 	@echo "make simulate       simulate replica sets under faults (SEEDS=100000 for more)"
 	@echo "make fuzz           fuzz every parser (TARGET=archive SECONDS_EACH=3600)"
 	@echo "make stalls         search for ways in which visitors can stall or fill a node (MINUTES=30)"
-	@echo "make mutate         check that the tests notice small changes of the code (ARGS=--seed=2)"
+	@echo "make mutate         check that the tests notice small changes of the code (SINCE=HEAD~1)"
 	@echo "make demo           a temporary node with a gallery of the examples, and the console"
 	@echo "make chat           build the team chat, and run the demo with it (needs npm)"
 	@echo "make demo-sites     two linked sites with a board each, and a button that cuts the link"
@@ -54,23 +56,54 @@ IN_MEMORY := $(ALL_CORES) tests/unit tests/fuzz tests/simulation
 INTEGRATION := -n 3 --dist loadfile --no-loadscope-reorder tests/integration
 # Naming the files saves importing all other integration tests.
 SMOKE = $(sort $(shell grep -rlF --include='test_*.py' mark.smoke tests/integration))
-# ARGS may select no test in one part of the suite. Pytest then exits with 5, which is not a failure.
-SELECTED = $(if $(strip $(ARGS)),$(ARGS) || test $$? = 5)
 # Every part runs even if another one fails, and any failure fails the whole.
 PARTS := --no-print-directory --keep-going
 
+# A selection runs in one call of pytest, which fails if the selection is empty.
+ONLY_PYTEST := @echo "Running only the selected tests, without lint, types or coverage."
+
+ifneq ($(strip $(TESTS)),)
+
+WITHOUT_SELECTION := lint types types-macos test-smoke test-many-cases coverage simulate fuzz stalls
+ifneq ($(filter $(WITHOUT_SELECTION),$(MAKECMDGOALS)),)
+$(error TESTS works only with test-unit, test, test-long, test-system, campaign and mutate)
+endif
+
+# Starting workers would take longer than most files do.
+test-unit test test-long test-system: $(VENV)/.test-installed
+	$(ONLY_PYTEST)
+	$(PYTEST) --quiet $(TESTS) $(ARGS)
+
+else
+
+test-unit: $(VENV)/.test-installed
+	$(PYTEST) --quiet $(ALL_CORES) tests/unit -m "not many_cases" $(ARGS)
+
 # The type check uses one core, so the smoke tests run beside it.
 test: $(VENV)/.test-installed
+ifeq ($(strip $(ARGS)),)
 	@status=0; \
 	$(MAKE) $(PARTS) --jobs=2 lint types test-smoke || status=1; \
 	$(MAKE) $(PARTS) test-unit || status=1; \
 	exit $$status
+else
+	$(ONLY_PYTEST)
+	@$(PYTEST) --quiet -n auto --dist loadfile tests/unit $(SMOKE) \
+		-m "smoke or not (integration or many_cases)" $(ARGS)
+endif
 
 test-long: $(VENV)/.test-installed
+ifeq ($(strip $(ARGS)),)
 	@$(MAKE) $(PARTS) types-macos coverage test-many-cases
+else
+	$(ONLY_PYTEST)
+	$(PYTEST) --quiet $(IN_MEMORY) $(ARGS)
+endif
 
 test-system: $(VENV)/.test-installed
 	$(PYTEST) $(INTEGRATION) -m "not smoke" --durations=20 $(ARGS)
+
+endif
 
 .PHONY: lint types types-macos test-smoke test-unit coverage test-many-cases
 
@@ -85,21 +118,18 @@ types-macos: $(VENV)/.test-installed
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 
 test-smoke: $(VENV)/.test-installed
-	@$(PYTEST) --quiet $(SMOKE) -m smoke $(SELECTED)
-
-test-unit: $(VENV)/.test-installed
-	$(PYTEST) --quiet $(ALL_CORES) tests/unit -m "not many_cases" $(SELECTED)
+	@$(PYTEST) --quiet $(SMOKE) -m smoke $(ARGS)
 
 # A line that only a random case reaches does not count as covered. The coverage of a selection of
 # the tests says nothing, so it is not measured.
 coverage: $(VENV)/.test-installed
-	$(PYTEST) --quiet $(IN_MEMORY) -m "not many_cases" $(or $(SELECTED),--cov)
+	$(PYTEST) --quiet $(IN_MEMORY) -m "not many_cases" $(or $(ARGS),--cov)
 
 test-many-cases: $(VENV)/.test-installed
-	$(PYTEST) --quiet $(IN_MEMORY) -m many_cases $(SELECTED)
+	$(PYTEST) --quiet $(IN_MEMORY) -m many_cases $(ARGS)
 
 campaign: $(VENV)/.test-installed
-	NUNTWIST_CAMPAIGN=1 $(PYTEST) -n auto --dist loadfile $(ARGS)
+	NUNTWIST_CAMPAIGN=1 $(PYTEST) -n auto --dist loadfile $(TESTS) $(ARGS)
 
 simulate: $(VENV)/.run-installed
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS) $(ARGS)
@@ -112,7 +142,8 @@ stalls: $(VENV)/.test-installed
 	$(BIN)/python -m tests.fuzz.stalls --minutes $(MINUTES) $(ARGS)
 
 mutate: $(VENV)/.test-installed
-	$(PYTEST) --quiet --tb=no -p tests.mutation.plugin $(TESTS) -m "not many_cases" $(ARGS)
+	$(PYTEST) --quiet --tb=no -p tests.mutation.plugin $(or $(TESTS),tests/unit) \
+		-m "not many_cases" $(addprefix --since=,$(SINCE)) $(ARGS)
 
 demo: $(VENV)/.run-installed
 	$(BIN)/python -m examples.gallery.demo

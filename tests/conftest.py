@@ -38,6 +38,10 @@ settings.register_profile(
 settings.register_profile("ci", settings.get_profile("default"), derandomize=True)
 settings.load_profile("ci" if os.environ.get("CI") else "default")
 
+# Some tests run make, which must not inherit the arguments of the make that started the tests.
+for _variable in ("MAKEFLAGS", "ARGS", "TESTS"):
+    os.environ.pop(_variable, None)
+
 
 def pytest_configure(config: pytest.Config) -> None:
     """Start the reaper, which kills leftover processes. The xdist workers share one reaper."""
@@ -67,6 +71,12 @@ def pytest_collection() -> Generator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
+    """Explain an empty selection, for which make would only print "Error 5"."""
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        terminalreporter.write_line("ERROR: no test is selected. Check TESTS and ARGS.", red=True)
 
 
 @pytest.fixture(autouse=True, scope="module")
