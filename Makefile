@@ -141,8 +141,9 @@ fuzz: $(VENV)/.fuzz-installed
 stalls: $(VENV)/.test-installed
 	$(BIN)/python -m tests.fuzz.stalls --minutes $(MINUTES) $(ARGS)
 
+# To rewrite assertions, pytest would load late imports itself, without their mutants.
 mutate: $(VENV)/.test-installed
-	$(PYTEST) --quiet --tb=no -p tests.mutation.plugin $(or $(TESTS),tests/unit) \
+	$(PYTEST) --quiet --tb=no --assert=plain -p tests.mutation.plugin $(or $(TESTS),tests/unit) \
 		-m "not many_cases" $(addprefix --since=,$(SINCE)) $(ARGS)
 
 demo: $(VENV)/.run-installed

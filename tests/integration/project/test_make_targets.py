@@ -23,7 +23,11 @@ def limits():
     ]
 """
 TESTS_OF_SOURCE = """
+import pytest
 from nuntwist import old
+
+# Pytest does this for each package that has a plugin for it.
+pytest.register_assert_rewrite("nuntwist.new")
 
 def test_old():
     assert old.limits() == [10, 30]
