@@ -202,6 +202,7 @@ def test_a_code_from_before_the_restriction_is_refused(server: Server, setting: 
     Browser("10.6.6.6").ask("eve@a.test")
     assert len(mail.outbox) == 1
     assert eve.enter(last_code()).status_code == 403
+    assert dict(eve.session) == {}
     assert "has expired" in eve.enter(last_code()).text
     assert eve.grant()["guest"]
     assert eve.grant()["user"] == guest

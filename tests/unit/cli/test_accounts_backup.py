@@ -78,6 +78,13 @@ def test_missing_data_is_not_copied_and_existing_data_is_not_replaced(run: Run) 
     is_refused(run("accounts", "restore", str(BACKUP), ACCOUNTS_DATA="data"), "is not empty")
 
 
+def test_a_schema_without_accounts_is_not_copied(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nuntwist.accounts.postgresql.AccountsSchema.exists", lambda _: False)
+    outcome = run("accounts", "backup", str(BACKUP), ACCOUNTS_POSTGRES_URL="postgresql://db.test/a")
+    is_refused(outcome, "There are no accounts in")
+    assert not BACKUP.exists()
+
+
 @pytest.mark.parametrize(("offset", "part"), [(0, "cannot be copied"), (4096, "accounts.sqlite3")])
 def test_a_damaged_database_leaves_the_last_backup(
     run: Run, server: sqlite3.Connection, offset: int, part: str

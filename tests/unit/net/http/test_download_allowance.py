@@ -133,6 +133,16 @@ def test_downloads_leave_a_part_of_the_limit_of_one_address(
     assert gallery.get("/").status == 200
 
 
+def test_an_unread_download_gives_way_at_the_limit_of_its_address(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    gallery = Gallery(tmp_path, monkeypatch, per_address=4)
+    photos = [gallery.get(address=address) for address in (2, 1, 1, 1)]
+    gallery.node.clock.advance(65)
+    assert gallery.get(address=1).status == 200
+    assert aborted(photos) == [1]
+
+
 def test_a_burst_of_images_on_a_busy_node_does_not_take_the_last_connections(
     gallery: Gallery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
