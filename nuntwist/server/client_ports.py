@@ -30,12 +30,13 @@ from nuntwist.server.node import Node
 GRACE_SECONDS: Final = 5.0
 """How long a stopping node waits for running commands, and for clients to read their responses."""
 STOP_SECONDS: Final = 8.0
-"""That wait ends this long after the stop has begun, even if jobs have used part of the time.
+"""If jobs have delayed a stop, the wait for commands ends this long after the stop has begun.
 Docker kills a container after 10 s by default."""
 HTTP_SECONDS: Final = 2.0
-"""How long it waits for other HTTP requests, such as those for files and tokens. A paused video
-never finishes, and a single node serves nobody during this wait."""
+"""How long a stopping node always waits for HTTP requests, such as those for files and tokens. A
+paused video never finishes, and a single node serves nobody during this wait."""
 CHECK_SECONDS: Final = 0.01
+"""The interval at which a stopping node checks whether its clients are gone."""
 
 
 class ClientPorts:
@@ -106,8 +107,9 @@ class ClientPorts:
         self._http = HttpSite(
             self._router, policy, clock, config.max_body, pipeline, self._router.route_limit
         )
+        # The HTTP port also accepts WebSocket upgrades.
         self._http.frames = self._websocket
-        self._metrics = HttpSite(self.monitoring, policy, clock, 0, pipeline)
+        self._metrics = HttpSite(self.monitoring, policy, clock, body_limit=0, pipeline=pipeline)
 
     def listen(self, inherited: Iterator[int], reserved_ports: dict[str, ReservedPort]) -> None:
         """Listen on every configured endpoint.
@@ -125,22 +127,31 @@ class ClientPorts:
             ("metrics", "NUN_METRICS_ADDR", config.metrics_endpoints, self._metrics),
         )
         for what, variable, endpoints, factory in plan:
-            spare = what in ("TCP", "metrics")
+            accepts_peers = factory is self._tcp
+            # Other nodes and monitoring must still get in when clients have filled the node.
+            has_spare_slots = accepts_peers or factory is self._metrics
             for endpoint in endpoints:
                 descriptor = next(inherited, None)
                 reserved = reserved_ports.pop(endpoint, None)
                 port = self.listeners.listen(
-                    endpoint, factory, variable, spare, what == "TCP", descriptor, reserved
+                    endpoint,
+                    factory,
+                    variable,
+                    has_spare_slots,
+                    accepts_peers,
+                    descriptor,
+                    reserved,
                 )
                 self._logger.info(
                     "listening for {what} on {address}", what=what, address=listening_name(port)
                 )
-                if what in ("WebSocket", "HTTP"):
+                if factory in (self._websocket, self._http):
                     self.shared.append(port)
-                if what == "HTTP":
+                if factory is self._http:
                     self._record_http_port(endpoint, port)
 
     def _record_http_port(self, endpoint: str, port: Any) -> None:
+        """Record the address of an HTTP port, allow its pages as an origin, and log its URL."""
         address = listening_name(port)
         self.http_addresses.append(address)
         number = getattr(port.getHost(), "port", None)

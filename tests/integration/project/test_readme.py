@@ -86,9 +86,8 @@ def test_the_watcher_goes_on_when_the_primary_is_killed(tmp_path: Path) -> None:
     setup = "".join(f"ports[{slot}]={port}\n" for slot, port in ports.items())
     # A busy machine must cause neither a timeout nor an election.
     setup += f"shopt -s expand_aliases\nalias nun-db='nun-db --timeout {LIMIT}'\n"
-    environment = clean_environment(NUN_ELECTION_TIMEOUT="4000", TOKEN="secret")
-    # On macOS, mktemp would ignore TMPDIR.
-    setup += "alias mktemp='pwd; true'\n"
+    environment = clean_environment(NUN_ELECTION_TIMEOUT="4000")
+    folder = tmp_path / "replicas"
     (tmp_path / ".venv").symlink_to(sys.prefix)
     output = tmp_path / "output"
     with output.open("w") as file:
@@ -112,21 +111,21 @@ def test_the_watcher_goes_on_when_the_primary_is_killed(tmp_path: Path) -> None:
         assert text in output.read_text()
 
     def primary_count() -> int:
-        return sum("this node is primary" in log.read_text() for log in tmp_path.glob("*.log"))
+        return sum("this node is primary" in log.read_text() for log in folder.glob("*.log"))
 
     try:
-        enter(ACTIVATE + setup + start)
+        enter(setup + start)
         wait_for_output("score\t1")
         enter(kill)
         wait_for_output("score\t2")
         wait_until(lambda: primary_count() > 1, "another primary")
         enter(stop + "wait\nexit\n")
         assert shell.wait(LIMIT) == 0
-        wait_until(lambda: not any(tmp_path.glob("*.pid")), "the end of the nodes")
+        assert not folder.exists()
     finally:
         with suppress(OSError):
             os.killpg(shell.pid, signal.SIGKILL)
         shell.communicate()
-        for pid_file in tmp_path.glob("*.pid"):
+        for pid_file in folder.glob("*.pid"):
             with suppress(OSError):
                 os.kill(int(pid_file.read_text()), signal.SIGKILL)
