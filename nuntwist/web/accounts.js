@@ -22,6 +22,9 @@ const LOADING = { status: "loading", email: null, name: null, picture: null };
  * it. */
 const RENEW_MS = 75_000;
 const TIMEOUT_MS = 20_000;
+/** A reconnect waits this long for a renewal, which a load balancer may have sent to a lost
+ * instance. It then uses the old token, if that is still valid. */
+const RECONNECT_WAIT_MS = 2_000;
 /** The `localStorage` key that stores the id of the account whose data may be in the offline
  * cache. */
 const ACCOUNT_ITEM = "account";
@@ -185,7 +188,10 @@ export class Accounts {
     if (Date.now() > this.#expires - RENEW_MS) {
       try {
         // Without the lock, two tabs that open at once would each create a guest user.
-        await (navigator.locks?.request("accounts", () => this.#renew()) ?? this.#renew());
+        const renewal = navigator.locks?.request("accounts", () => this.#renew()) ?? this.#renew();
+        const delay = new Promise((resolve) => setTimeout(resolve, RECONNECT_WAIT_MS));
+        await Promise.race([renewal, delay]);
+        if (this.#db.status === "online" || Date.now() > this.#expires) await renewal;
       } catch (error) {
         // Ignore a failed renewal while the old token is valid. Do not log the error here, because
         // the JavaScript client logs the reason of a failed login once.
