@@ -229,6 +229,8 @@ class NodeInfo:
     :ivar user: the name of the admin.
     :ivar password: the password of the admin; never shown.
     :ivar node_id: identifies the node across restarts.
+    :ivar public_id: lets clients tell the nodes behind a load balancer apart. A worker has that of
+        its main process, and a standalone node has none.
     """
 
     address: str
@@ -237,3 +239,4 @@ class NodeInfo:
     process_id: int
     role: str = "StartingUp"
     node_id: int = 0
+    public_id: str = ""

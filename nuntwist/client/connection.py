@@ -36,7 +36,14 @@ from nuntwist.client.errors import (
     error_of,
 )
 from nuntwist.client.files.chunks import ChunkRequest, HttpHost, HttpPool, base_url
-from nuntwist.client.health import CancellableCall, HealthCheck, HealthHost, ResponseWatchdog
+from nuntwist.client.health import (
+    SLOW_OPEN_SECONDS,
+    BalancerWatchdog,
+    CancellableCall,
+    HealthCheck,
+    HealthHost,
+    ResponseWatchdog,
+)
 from nuntwist.client.presence import EphemeralKeys
 from nuntwist.client.proxy import Proxy, proxy_for
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind, Requests, RequestState
@@ -44,9 +51,6 @@ from nuntwist.client.state import Subscription, SubscriptionState
 from nuntwist.client.values import Body, Envelope, parse
 
 TICK_SECONDS: Final = 5.0
-SLOW_OPEN_SECONDS: Final = 3.0
-"""If a WebSocket has not opened after this many seconds, the client requests ``/healthz`` to tell a
-busy node from a dead one."""
 PROBE_TICKS: Final = 7
 """After this many ticks (of ``TICK_SECONDS``) without a message from the node, the client sends a
 request to check that the node is alive."""
@@ -148,9 +152,6 @@ def websocket_url(url: str) -> str:
 
 class Host(HealthHost, HttpHost, Protocol):
     """The I/O and the timers that a :class:`ReconnectingSession` needs from asyncio or Twisted."""
-
-    def seconds(self) -> float:
-        """Return the wall time."""
 
     def open(self, url: str) -> None:
         """Open a WebSocket; report its events to ``ReconnectingSession.opened``, ``received``,
@@ -274,7 +275,10 @@ class ReconnectingSession:
         self._has_logged_in = False  # Whether a login has ever succeeded.
         self._timer: CancellableCall | None = None
         self._slow_open: CancellableCall | None = None  # Starts the health check.
-        self._watchdog = self._new_watchdog()
+        self._balancer = BalancerWatchdog(
+            host, websocket_url(settings.urls[0]), self._rng, self._ping, self._redial
+        )
+        self._watchdog: ResponseWatchdog | BalancerWatchdog = self._balancer
         # When the retry token was last renewed, or a probe was sent to renew it.
         self._renewed_at = 0.0
         self._is_alive = False  # Whether the node has passed the health check of this attempt.
@@ -337,16 +341,20 @@ class ReconnectingSession:
             reply(self.error or Unavailable(f"no connection to {self.problem}"))
             return self._timeout
         # The chunk may be the only request that can reveal a frozen node.
-        watchdog = self._watchdog
-        watchdog.sent()
+        generation = self._generation
+        self._watchdog.sent()
+
+        def stop_tracking() -> None:
+            if generation == self._generation:
+                self._watchdog.received(is_response=True)
 
         def finish(outcome: object) -> None:
-            watchdog.received(is_response=True)
+            stop_tracking()
             reply(outcome)
 
         def give_up() -> NuntwistError:
             # Unlike a request on the WebSocket, an abandoned chunk gets no late response.
-            watchdog.received(is_response=True)
+            stop_tracking()
             return abandon()
 
         abandon = self._http.send(websocket_url(self._url), request, finish)
@@ -422,6 +430,7 @@ class ReconnectingSession:
     def opened(self) -> None:
         """Called when the WebSocket is open."""
         self._cancel_slow_open()
+        self._balancer.opened()
         self._is_open = True
         self._unreachable = 0
         self._quiet_ticks = 0
@@ -451,7 +460,7 @@ class ReconnectingSession:
             self.lost(body.reason)
         elif body.event == "token-expiring" and self.settings.get_token is not None:
             self._fetch_token()
-        elif self.settings.on_event is not None:
+        elif body.event != "receiving" and self.settings.on_event is not None:
             self.settings.on_event(body.event, body.text or "")
 
     def _renew_retry_token(self, position: str) -> None:
@@ -471,15 +480,16 @@ class ReconnectingSession:
             self._renewed_at = now
             self.state.probe()
 
-    def lost(self, reason: str, least: float = 0.0) -> None:
+    def lost(self, reason: str, least: float = 0.0, *, is_reachable: bool = False) -> None:
         """Drop the WebSocket, which has failed or is unusable, and try the next URL after a
         back-off.
 
         :param least: the minimum delay that the node has requested, in seconds.
+        :param is_reachable: whether the URL has passed a health check.
         """
         if self.error is not None:
             return
-        self._unreachable += not self._is_open
+        self._unreachable += not (self._is_open or is_reachable)
         may_be_restarting = not self._is_open and self._failures < RESTART_ATTEMPTS
         limit = RESTART_DELAY if may_be_restarting else MAX_DELAY
         self.problem = f"{self._url}: {reason}"
@@ -531,11 +541,13 @@ class ReconnectingSession:
     def _open(self) -> None:
         urls = self.settings.urls
         self._url = urls[self._attempts % len(urls)]
-        self._watchdog = self._new_watchdog()
-        self._attempts += 1
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)
-        if len(urls) > 1:
+        if len(urls) == 1:
+            self._balancer.start()
+        else:
+            self._watchdog = self._new_watchdog()
             self._slow_open = self._host.call_later(SLOW_OPEN_SECONDS, self._check_health)
+        self._attempts += 1
         # The node ignores the query string; a proxy can use it to route to a replica set.
         database = quote(self.settings.database, safe="", errors="replace")
         self._host.open(f"{websocket_url(self._url)}?database={database}")
@@ -548,12 +560,21 @@ class ReconnectingSession:
         self._attempts = index
         self.lost("it does not respond, and another node is ready")
 
+    def _redial(self) -> None:
+        # The watchdog has its own back-off.
+        self._failures = 0
+        self.lost("it does not respond, and another node is ready", is_reachable=True)
+
+    def _ping(self) -> None:
+        if self._is_ready:
+            self.state.probe()
+
     def _check_health(self) -> None:
         self._slow_open = None
         url = websocket_url(self._url)
         self._host.check_health(url, HealthCheck(url, partial(self._note_alive, self._generation)))
 
-    def _note_alive(self, generation: int) -> None:
+    def _note_alive(self, generation: int, _node: str) -> None:
         if generation == self._generation:
             self._is_alive = True
 
@@ -620,6 +641,8 @@ class ReconnectingSession:
             self._end("refused", Unauthorized("the token belongs to another user: connect again"))
             return
         self._has_logged_in = True
+        # A node that is not current refuses pings, which must not end a session that accepts it.
+        self._balancer.logged_in(outcome.node if self.settings.needs_current else "")
         self.user = outcome.user
         self.roles = outcome.roles or ()
         self.anonymous_token = outcome.token or self.anonymous_token
@@ -662,6 +685,7 @@ class ReconnectingSession:
             self._end("refused", error)
 
     def _set_online(self) -> None:
+        self._balancer.online()
         self._failures = 0
         if self.status == "offline" and self.settings.logs:
             _logger.info("connected to %s", self._url)

@@ -5,6 +5,8 @@ The JavaScript client has the same logic, in nuntwist/web/health.js.
 
 from __future__ import annotations
 
+import random
+import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, Literal, Protocol
@@ -21,13 +23,34 @@ MOVE_TICKS: Final = 4
 sooner, so a slow step that causes no election moves no client either."""
 COOLDOWN_TICKS: Final = 3
 """A node that has passed a check gets this many extra ticks, so that a crowd checks it rarely."""
+SLOW_OPEN_SECONDS: Final = 3.0
+"""If a WebSocket has not opened after this time, health checks begin."""
+MIN_OPEN_SECONDS: Final = 1.0
+"""Behind a load balancer, they begin after twice the time that the last WebSocket took to open,
+but not before this time."""
+OPEN_GROWTH: Final = 1.2
+"""That time grows only slowly with each move, because several attempts in a row may be routed to
+the same lost node."""
+OVERDUE_SECONDS: Final = 27.0
+"""After this time without a message, the node's heartbeat is overdue."""
+PING_SECONDS: Final = 1.0
+"""The time between a ping and the first health check."""
+FIRST_GAP_SECONDS: Final = 0.25
+GAP_GROWTH: Final = 1.5
+"""The time between two checks of a load balancer grows, up to ``WATCHDOG_SECONDS``."""
+MIN_CHECKS: Final = 5
+"""An open WebSocket is kept for this many checks, so that one is likely to reach its own node."""
+MAX_HEAD_BYTES: Final = 16 << 10
+"""A health check fails if the headers of its response are longer."""
+_NODE_HEADER: Final = re.compile(rb"\r\nnuntwist-node: *(\w+)", re.IGNORECASE)
 
 
 class HealthCheck:
     """One HTTP request, to which a node responds even when it is too busy for its WebSockets.
 
     :param url: the address of the node's WebSocket.
-    :param on_success: called if the response has the status 200.
+    :param on_success: called if the response has the status 200, with the id of the node that has
+        sent it. The id is empty if the response has none.
     :param endpoint: ``healthz`` asks whether the node is alive, and ``readyz`` whether it accepts
         writes.
     :ivar request: the bytes to send.
@@ -36,7 +59,7 @@ class HealthCheck:
     def __init__(
         self,
         url: str,
-        on_success: Callable[[], object],
+        on_success: Callable[[str], object],
         endpoint: Literal["healthz", "readyz"] = "healthz",
     ) -> None:
         parts = urlsplit(url)
@@ -47,11 +70,14 @@ class HealthCheck:
 
     def receive(self, data: bytes) -> bool:
         """Process a part of the response, and return whether the check is complete."""
-        healthy = b"HTTP/1.1 200"
         self._response += data
-        if self._response.startswith(healthy):
-            self._on_success()
-        return len(self._response) >= len(healthy)
+        head, end, _ = self._response.partition(b"\r\n\r\n")
+        if not end:
+            return len(head) > MAX_HEAD_BYTES
+        if head.startswith(b"HTTP/1.1 200"):
+            header = _NODE_HEADER.search(head)
+            self._on_success(header[1].decode() if header else "")
+        return True
 
 
 class CancellableCall(Protocol):
@@ -62,7 +88,10 @@ class CancellableCall(Protocol):
 
 
 class HealthHost(Protocol):
-    """The I/O and the timers that a :class:`ResponseWatchdog` needs from asyncio or Twisted."""
+    """The I/O and the timers that a watchdog needs from asyncio or Twisted."""
+
+    def seconds(self) -> float:
+        """Return the wall time."""
 
     def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         """Call a function after some time."""
@@ -73,7 +102,7 @@ class HealthHost(Protocol):
 
 
 class ResponseWatchdog:
-    """Finds another node when the requests on one WebSocket get no response.
+    """Finds another URL when the requests on one WebSocket get no response.
 
     Silence alone proves nothing, because the node may be busy or an upload may be slow. So the
     client moves only if its node ignores a health check while another node passes a later one.
@@ -129,10 +158,148 @@ class ResponseWatchdog:
             url = self._others[(self._silent_ticks - MOVE_TICKS) % len(self._others)]
             self._host.check_health(url, HealthCheck(url, partial(self._on_ready, url), "readyz"))
 
-    def _on_alive(self) -> None:
+    def _on_alive(self, _node: str) -> None:
         self._silent_ticks = -COOLDOWN_TICKS
         self._schedule()
 
-    def _on_ready(self, url: str) -> None:
+    def _on_ready(self, url: str, _node: str) -> None:
         if self._silent_ticks >= MOVE_TICKS:
             self._move(self._urls.index(url))
+
+
+class BalancerWatchdog:
+    """Leaves a silent node when the only URL leads to a load balancer. It serves all WebSockets of
+    a session.
+
+    Any node may respond to a health check there, so the responses name their nodes. The client
+    moves if its ping gets no response, another node is ready, and its own node responds to no
+    check. A standalone or overloaded node gives no name, and so makes no client move.
+
+    :param url: the address of the WebSocket.
+    :param ping: sends a request to which the node responds at once.
+    :param move: called when the client should connect again.
+    """
+
+    def __init__(
+        self,
+        host: HealthHost,
+        url: str,
+        rng: random.Random,
+        ping: Callable[[], None],
+        move: Callable[[], None],
+    ) -> None:
+        self._host = host
+        self._url = url
+        self._rng = rng
+        self._ping = ping
+        self._move = move
+        self._is_running = False
+        self._is_standalone = False  # Whether the last login has named no node.
+        self._node = ""  # The id of the connected node; empty before the login.
+        self._opening_since: float | None = None
+        self._open_seconds = SLOW_OPEN_SECONDS
+        self._moves = 0  # The moves since the session was last online.
+        self._in_flight = 0
+        self._round = 0  # Incremented whenever the checks in flight become obsolete.
+        self._checks = 0  # The checks that were sent in this round.
+        self._is_other_ready = False
+        self._timer: CancellableCall | None = None
+
+    def start(self) -> None:
+        """Record that a WebSocket begins to open."""
+        self._is_running = True
+        self._node = ""
+        self._in_flight = 0
+        self._opening_since = self._host.seconds()
+        self._restart()
+
+    def opened(self) -> None:
+        """Record that the WebSocket is open."""
+        if self._opening_since is not None:
+            duration = self._host.seconds() - self._opening_since
+            self._open_seconds = min(SLOW_OPEN_SECONDS, max(MIN_OPEN_SECONDS, 2 * duration))
+        self._opening_since = None
+        self._restart()
+
+    def logged_in(self, node: str) -> None:
+        """Record the id that the node has given in a login; an empty id turns the watchdog off."""
+        self._node = node
+        self._is_standalone = not node
+        self._restart()
+
+    def online(self) -> None:
+        """Record that the session has caught up, which ends the back-off."""
+        self._moves = 0
+        self._restart()
+
+    def sent(self) -> None:
+        """Record that a request was sent."""
+        self._in_flight += 1
+        if self._in_flight == 1:
+            self._restart()
+
+    def received(self, is_response: bool) -> None:
+        """Record that a message has arrived."""
+        self._in_flight -= is_response
+        self._restart()
+
+    def stop(self) -> None:
+        """Record that the WebSocket is closed."""
+        self._is_running = False
+        self._restart()
+
+    def _restart(self, cooldown: float = 0.0) -> None:
+        """Forget the checks so far, and wait for the next silence."""
+        self._round += 1
+        self._checks = 0
+        self._is_other_ready = False
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._is_standalone or not self._is_running:
+            return
+        if self._opening_since is not None:
+            self._after(cooldown + self._open_seconds * OPEN_GROWTH**self._moves, self._check)
+        elif self._in_flight > 0:
+            # A long response on a slow network looks like silence, so each move doubles the time.
+            patience = WATCHDOG_SECONDS * (1 + self._rng.random()) * 2**self._moves
+            self._after(cooldown + min(HEALTH_SECONDS, patience), self._suspect)
+        else:
+            self._after(OVERDUE_SECONDS, self._ping)
+
+    def _after(self, seconds: float, step: Callable[[], None]) -> None:
+        def run() -> None:
+            self._timer = None
+            step()
+
+        self._timer = self._host.call_later(seconds, run)
+
+    def _suspect(self) -> None:
+        self._after(PING_SECONDS, self._check)
+        self._ping()
+
+    def _check(self) -> None:
+        # A check may be routed to the lost node, so the next one does not wait for it.
+        gap = min(WATCHDOG_SECONDS, FIRST_GAP_SECONDS * GAP_GROWTH**self._checks)
+        self._after(gap, self._check)
+        self._checks += 1
+        if not self._move_if_due():
+            check = HealthCheck(self._url, partial(self._on_ready, self._round), "readyz")
+            self._host.check_health(self._url, check)
+
+    def _on_ready(self, check_round: int, node: str) -> None:
+        if check_round != self._round:
+            return
+        if node in ("", self._node):
+            self._restart(cooldown=COOLDOWN_TICKS * WATCHDOG_SECONDS)
+        else:
+            self._is_other_ready = True
+            self._move_if_due()
+
+    def _move_if_due(self) -> bool:
+        is_opening = self._opening_since is not None
+        is_due = self._is_other_ready and (is_opening or self._checks > MIN_CHECKS)
+        if is_due:
+            self._moves += 1
+            self._move()
+        return is_due

@@ -49,7 +49,7 @@ from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import FRAMES
 from nuntwist.protocol.compression import DEFLATED_TEXT, accept_deflate, deflated_frame
 from nuntwist.protocol.framing import frame, is_plain, is_text, parts_of, split_commands
-from nuntwist.sessions.session import SIGNED_OUT, SILENT
+from nuntwist.sessions.session import SIGNED_OUT, SILENT, Session
 
 FRAMES_A_TURN: Final = 32
 """The maximum number of frames that one connection passes to Autobahn before it yields."""
@@ -71,6 +71,11 @@ JSON_PROTOCOL: Final = "nuntwist.v1"
 """The subprotocol of the JSON dialect."""
 JSON_PATH: Final = "/v1/ws"
 """The path of the JSON dialect; a proxy may add a prefix."""
+RECEIVING: Final = frame(
+    b'{"jsonrpc":"2.0","method":"event","params":{"event":"receiving","text":""}}'
+)
+PROGRESS_SECONDS: Final = 1.0
+"""While a message arrives slowly, its sender gets ``RECEIVING`` at most this often."""
 (_SEMICOLON,) = b";"
 
 
@@ -88,6 +93,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
     """Autobahn would copy the options named here from the factory to each connection, and format
     them for a debug message. That is half the cost of a connection, so the list is empty and
     ``_configured_protocol`` sets the options once, on the class."""
+    _progress_at = 0.0
+    """When the incomplete message began, or its progress was last reported."""
 
     def connectionMade(self) -> None:
         self._policy = self.factory.policy
@@ -293,6 +300,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
     def _track_message(self) -> None:
         if self.session is None or self.session.status.closed:
             return
+        if self._is_json and self.factory.reports_progress:
+            self._report_progress(self.session)
         self._track_input(len(self._pending) + self._buffered(), self._has_ended)
         self._has_ended = False
         if self.inside_message:
@@ -302,6 +311,17 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             is_known = self._inflater is None and current is not None and current.fin
             limit = announced if is_known else self.maxMessagePayloadSize
             self._policy.large_requests.track(self, received, announced, limit)
+
+    def _report_progress(self, session: Session) -> None:
+        """Tell a client that its message is still arriving. Its probe waits behind that message,
+        so it could not otherwise tell a slow upload from a lost node."""
+        now = self._policy.seconds()
+        if self._has_ended or not self._has_partial:
+            self._progress_at = now
+        elif now >= self._progress_at + PROGRESS_SECONDS:
+            self._progress_at = now
+            if self.state == self.STATE_OPEN and not (self._is_busy() or session.output.streaming):
+                self.transport.write(RECEIVING)
 
     def _take(self, data: bytes) -> None:
         pipeline = self.factory.pipeline
@@ -588,6 +608,7 @@ class WebSocketFactory(WebSocketServerFactory):
     :param local_only: whether to accept only web pages from this machine; true for a node without
         admin credentials.
     :param compression: whether to accept offers of ``permessage-deflate``.
+    :param reports_progress: whether the sender of a slow message gets the event ``receiving``.
     :ivar clients: the connections that are past their handshake.
     :ivar is_stopping: whether the node is stopping, so that handshakes are refused.
     """
@@ -604,6 +625,7 @@ class WebSocketFactory(WebSocketServerFactory):
         local_only: bool = False,
         *,
         compression: bool = True,
+        reports_progress: bool = False,
     ) -> None:
         # Keep version numbers out of the Server header.
         super().__init__(server="nuntwist", reactor=reactor)
@@ -611,6 +633,7 @@ class WebSocketFactory(WebSocketServerFactory):
         self.policy = policy
         self.origins = Origins(origins, local_only)
         self.compression = compression
+        self.reports_progress = reports_progress
         self.is_stopping = False
         # Use a dict as an ordered set, so that simulations close connections in a fixed order.
         self.clients: dict[WebSocketProtocol, None] = {}

@@ -163,6 +163,7 @@ class Logins:
                 retry_token=self.idempotency.retry_token(database, self.journal.visible),
                 roles=[role.decode() for role in principal.roles] if principal.is_visitor else None,
                 token=new_token,
+                node=self.info.public_id,
             )
 
         if given.visitor is not None:

@@ -82,6 +82,7 @@ class ClientPorts:
             origins=config.allowed_origins,
             local_only=local_only,
             compression=config.websocket_compression == "on",
+            reports_progress=bool(node.info.public_id),
         )
         self.monitoring = Monitoring(
             lambda: node.replica_set,
@@ -92,6 +93,7 @@ class ClientPorts:
             host=lambda: host_metrics(config.dbs_dir, self.certificates.expiries()),
             jobs=node.jobs.summaries,
             why_not_ready=why_not_ready,
+            public_id=node.info.public_id,
         )
         self._router = HttpResource(
             pipeline,

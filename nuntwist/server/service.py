@@ -327,6 +327,7 @@ class NodeService(MultiService):
                 config.password.encode(),
                 int(self._clock.wall() * 1000),
                 node_id=identity.node_id,
+                public_id=self._public_id(),
             ),
             oplog=self._oplog,
             storage=self._storage,
@@ -363,6 +364,13 @@ class NodeService(MultiService):
             # unique id. The result is not a valid address, but no node connects to such a replica.
             return f"{address}/{self._identity.node_id >> 32:08x}"
         return address
+
+    def _public_id(self) -> str:
+        """Choose the id by which clients know this node until it stops; empty if it is alone."""
+        config = self.config
+        if config.oplog_url or config.replicate_addresses or self._identity.hard_state.formed:
+            return os.urandom(8).hex()
+        return ""
 
     def _make_log(self, files: DiskFiles, identity: NodeIdentity) -> IOplog:
         factory = self._oplog_factory
@@ -507,7 +515,11 @@ class NodeService(MultiService):
         self._workers = Workers(
             count=config.workers - 1,
             plan=WorkerPlan(
-                theirs, node.info.address, self._replicas.worker_key, self._app.sources
+                theirs,
+                node.info.address,
+                self._replicas.worker_key,
+                self._app.sources,
+                public_id=node.info.public_id,
             ),
             descriptors=[*sockets, load_file],
             on_exit=loads.withdraw,

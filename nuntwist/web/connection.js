@@ -1,7 +1,7 @@
 // The connection to a node: URL rotation, back-off, login, liveness checks and the status.
 
 import { failure, isTemporary, NuntwistError, safely } from "./errors.js";
-import { probeStatus, Watchdog } from "./health.js";
+import { BalancerWatchdog, fetchHead, SLOW_OPEN_MS, Watchdog } from "./health.js";
 import { kindOf } from "./users.js";
 import { decode, encode, publicName, random } from "./values.js";
 
@@ -31,8 +31,6 @@ import { decode, encode, publicName, random } from "./values.js";
 /** How long the client waits for a node that does not respond at all before it tries the next URL.
  * The timeout grows by this amount after each round in which all URLs have failed. */
 const OPEN_MS = 5_000;
-/** When a WebSocket has not opened after this time, an HTTP probe asks whether the node is alive. */
-const SLOW_OPEN_MS = 3_000;
 /** After this time without a message from the node, the client sends a liveness probe. Since
  * version 2.1, a healthy node prevents that with an empty `changes` message every 25 s. */
 const SILENCE_MS = 35_000;
@@ -60,7 +58,7 @@ const TRY_AGAIN_LATER = 4013;
 /** Check over HTTP whether a node is up, and return the status. The probe requests the client's
  * script, because nodes of all versions let any origin read that response.
  * @param {string} address of the node's WebSocket */
-const probeScript = (address) => probeStatus(address, "nuntwist.js", OPEN_MS);
+const probeScript = async (address) => (await fetchHead(address, "nuntwist.js", OPEN_MS)).status;
 
 /** One session with a database, which continues across reconnects. */
 export class Connection {
@@ -121,8 +119,10 @@ export class Connection {
   #silence;
   /** @type {any} */
   #slowOpen;
-  /** @type {Watchdog | undefined} */
+  /** @type {Watchdog | BalancerWatchdog | undefined} */
   #watchdog;
+  /** The watchdog of all sockets, if there is only one URL. */
+  #balancer;
   /** The chunks of uploads that are in flight. @type {Set<AbortController>} */
   #chunks = new Set();
   /** The requests of `ask`, by id. @type {Map<string, any>} */
@@ -141,6 +141,10 @@ export class Connection {
     this.id = publicName(this.secret);
     this.#users = users;
     this.#events = events;
+    if (settings.url.length === 1) {
+      const ping = () => this.isReady && this.#ping();
+      this.#balancer = new BalancerWatchdog(settings.url[0], ping, () => this.#redial());
+    }
     // If two tabs each stored a new anonymous user, the tab that was overwritten logs in again.
     this.on("storage", () => {
       const isAnonymous = this.isReady && !this.#isTokenGiven && this.user?.startsWith("anon:");
@@ -322,11 +326,14 @@ export class Connection {
     /** @type {WebSocket} */
     const socket = new Socket(address + query);
     this.socket = socket;
-    this.#watchdog = new Watchdog(url, address, (other) => {
+    const move = (/** @type {string} */ other) => {
       this.#attempts = url.indexOf(other);
       this.reconnect();
-    });
+    };
+    this.#watchdog = this.#balancer ?? new Watchdog(url, address, move);
+    this.#balancer?.start();
     socket.onopen = () => {
+      this.#balancer?.opened();
       clearTimeout(this.#slowOpen);
       this.#unreachable.delete(address);
       this.#login(socket);
@@ -347,6 +354,13 @@ export class Connection {
     socket.onclose = onLost;
     socket.onerror = onLost;
     this.#awaitOpen(socket, address);
+  }
+
+  /** Connect again soon, because a node is ready at the URL. The watchdog has its own back-off. */
+  #redial() {
+    this.#unreachable.delete(this.#address);
+    this.#failures = 0;
+    this.reconnect();
   }
 
   /** Start the connect timeout. A busy node queues handshakes, and each new attempt adds to its
@@ -393,6 +407,10 @@ export class Connection {
   #check() {
     clearTimeout(this.#silence);
     this.#silence = setTimeout(() => this.reconnect(), PROBE_MS);
+    this.#ping();
+  }
+
+  #ping() {
     // Save the returned log position, from which a reconnect resumes. Otherwise it would become too
     // old to resume from while only unwatched keys change.
     this.probe().then((response) => response && this.#events.onPosition(response.position));
@@ -407,11 +425,11 @@ export class Connection {
    * aborted when the client reconnects or ends. Returns a function to call when the attempt is over.
    * @param {AbortController} chunk */
   trackChunk(chunk) {
-    const watchdog = this.#watchdog;
-    watchdog?.sent();
+    const { socket } = this;
+    this.#watchdog?.sent();
     this.#chunks.add(chunk);
     return () => {
-      watchdog?.received(true);
+      if (socket === this.socket) this.#watchdog?.received(true);
       this.#chunks.delete(chunk);
     };
   }
@@ -441,6 +459,7 @@ export class Connection {
     try {
       const response = await this.ask("login", { database, token, user, session: this.secret });
       if (socket !== this.socket) return;
+      this.#balancer?.loggedIn(response.node);
       const ahead = [response.time - performance.now(), response.time - Date.now()];
       if (response.token && !given) {
         const isSaved = await this.#users.keepToken(response.token, token);
@@ -482,6 +501,7 @@ export class Connection {
     await this.#events.onLogin();
     if (socket !== this.socket) return;
     this.#failures = 0;
+    this.#balancer?.online();
     this.#events.onStatus("online");
   }
 

@@ -12,12 +12,33 @@ const SUSPECT_TICKS = 2;
 const MOVE_TICKS = 4;
 /** A node that has passed a check gets this many extra ticks, so that a crowd checks it rarely. */
 const COOLDOWN_TICKS = 3;
+/** If a WebSocket has not opened after this time, health checks begin. */
+export const SLOW_OPEN_MS = 3_000;
+/** Behind a load balancer, they begin after twice the time that the last WebSocket took to open,
+ * but not before this time. */
+const MIN_OPEN_MS = 1_000;
+/** That time grows only slowly with each move, because several attempts in a row may be routed to
+ * the same lost node. */
+const OPEN_GROWTH = 1.2;
+/** After this time without a message, the node's heartbeat is overdue. */
+const OVERDUE_MS = 27_000;
+/** The time between a ping and the first health check. */
+const PING_MS = 1_000;
+/** The time between two checks of a load balancer grows, up to WATCHDOG_MS. */
+const FIRST_GAP_MS = 250;
+const GAP_GROWTH = 1.5;
+/** An open WebSocket is kept for this many checks, so that one is likely to reach its own node. */
+const MIN_CHECKS = 5;
+/** The timeout of those checks. It is short, because a browser has only six connections to a host
+ * over HTTP/1.1. */
+const CHECK_MS = 5_000;
 
-/** Send a HEAD request to a node. Returns the HTTP status, or 503 if there is no response. A proxy
+/** Send a HEAD request to a node. Returns the response, or the status 503 if there is none. A proxy
  * returns 5xx for a node that is down.
  * @param {string} address of the node's WebSocket @param {string} path
- * @param {number} timeout in milliseconds @param {AbortSignal} [signal] cancels the request */
-export const probeStatus = async (address, path, timeout, signal) => {
+ * @param {number} timeout in milliseconds @param {AbortSignal} [signal] cancels the request
+ * @returns {Promise<{status: number, headers?: Headers}>} */
+export const fetchHead = async (address, path, timeout, signal) => {
   const controller = new AbortController();
   const abort = () => controller.abort();
   const timer = setTimeout(abort, timeout);
@@ -25,23 +46,23 @@ export const probeStatus = async (address, path, timeout, signal) => {
   try {
     const url = address.replace(/^ws/, "http").replace(/v1\/ws$/, path);
     // Omit cookies and the referrer, because a busy node gives priority only to short checks.
-    const response = await fetch(url, {
+    // A cookie could also tie the check to the lost node.
+    return await fetch(url, {
       method: "HEAD",
       cache: "no-store",
       credentials: "omit",
       referrerPolicy: "no-referrer",
       signal: controller.signal,
     });
-    return response.status;
   } catch {
-    return 503;
+    return { status: 503 };
   } finally {
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
   }
 };
 
-/** Finds another node when the requests on one WebSocket get no response.
+/** Finds another URL when the requests on one WebSocket get no response.
  *
  * Silence alone proves nothing, because the node may be busy or an upload may be slow. So the
  * client moves only if its node ignores a health check while another node passes a later one. */
@@ -110,6 +131,144 @@ export class Watchdog {
 
   /** @param {string} address @param {string} path */
   async #passes(address, path) {
-    return (await probeStatus(address, path, HEALTH_MS, this.#checks.signal)) === 200;
+    return (await fetchHead(address, path, HEALTH_MS, this.#checks.signal)).status === 200;
+  }
+}
+
+/** Leaves a silent node when the only URL leads to a load balancer. It serves all WebSockets of a
+ * session.
+ *
+ * Any node may respond to a health check there, so the responses name their nodes. The client moves
+ * if its ping gets no response, another node is ready, and its own node responds to no check. A
+ * standalone or overloaded node gives no name, and so makes no client move. */
+export class BalancerWatchdog {
+  #address;
+  #ping;
+  #move;
+  #isRunning = false;
+  /** Whether the last login has named no node. */
+  #isStandalone = false;
+  /** The id of the connected node, after the login. @type {string | undefined} */
+  #node;
+  /** @type {number | undefined} */
+  #openingSince;
+  #openMs = SLOW_OPEN_MS;
+  /** The moves since the session was last online. */
+  #moves = 0;
+  #inFlight = 0;
+  /** Aborts the checks of this silence. @type {AbortController | undefined} */
+  #round;
+  /** The number of those checks. */
+  #checks = 0;
+  #isOtherReady = false;
+  /** @type {any} */
+  #timer;
+
+  /** @param {string} address of the WebSocket
+   * @param {() => void} ping Sends a request to which the node responds at once.
+   * @param {() => void} move Called when the client should connect again. */
+  constructor(address, ping, move) {
+    this.#address = address;
+    this.#ping = ping;
+    this.#move = move;
+  }
+
+  /** Record that a WebSocket begins to open. */
+  start() {
+    this.#isRunning = true;
+    this.#node = undefined;
+    this.#inFlight = 0;
+    this.#openingSince = performance.now();
+    this.#restart();
+  }
+
+  /** Record that the WebSocket is open. */
+  opened() {
+    const duration = performance.now() - (this.#openingSince ?? 0);
+    this.#openMs = Math.min(SLOW_OPEN_MS, Math.max(MIN_OPEN_MS, 2 * duration));
+    this.#openingSince = undefined;
+    this.#restart();
+  }
+
+  /** Record the id that the node has given in a login; without one, the watchdog is off.
+   * @param {string | undefined} node */
+  loggedIn(node) {
+    this.#node = node;
+    this.#isStandalone = !node;
+    this.#restart();
+  }
+
+  /** Record that the session has caught up, which ends the back-off. */
+  online() {
+    this.#moves = 0;
+    this.#restart();
+  }
+
+  /** Record that a request was sent. */
+  sent() {
+    this.#inFlight++;
+    if (this.#inFlight === 1) this.#restart();
+  }
+
+  /** Record that a message has arrived. @param {boolean} isResponse */
+  received(isResponse) {
+    if (isResponse) this.#inFlight--;
+    this.#restart();
+  }
+
+  /** Record that the WebSocket is closed. */
+  stop() {
+    this.#isRunning = false;
+    this.#restart();
+  }
+
+  /** Forget the checks so far, and wait for the next silence. */
+  #restart(cooldown = 0) {
+    this.#round?.abort();
+    this.#round = undefined;
+    this.#checks = 0;
+    this.#isOtherReady = false;
+    clearTimeout(this.#timer);
+    if (this.#isStandalone || !this.#isRunning) return;
+    if (this.#openingSince !== undefined) {
+      const patience = this.#openMs * OPEN_GROWTH ** this.#moves;
+      this.#timer = setTimeout(() => this.#check(), cooldown + patience);
+    } else if (this.#inFlight > 0) {
+      // A long response on a slow network looks like silence, so each move doubles the time.
+      const patience = WATCHDOG_MS * (1 + Math.random()) * 2 ** this.#moves;
+      this.#timer = setTimeout(() => this.#suspect(), cooldown + Math.min(HEALTH_MS, patience));
+    } else {
+      this.#timer = setTimeout(this.#ping, OVERDUE_MS);
+    }
+  }
+
+  #suspect() {
+    this.#timer = setTimeout(() => this.#check(), PING_MS);
+    this.#ping();
+  }
+
+  async #check() {
+    // A check may be routed to the lost node, so the next one does not wait for it.
+    const gap = Math.min(WATCHDOG_MS, FIRST_GAP_MS * GAP_GROWTH ** this.#checks++);
+    this.#timer = setTimeout(() => this.#check(), gap);
+    if (this.#moveIfDue()) return;
+    this.#round ??= new AbortController();
+    const { signal } = this.#round;
+    const { status, headers } = await fetchHead(this.#address, "readyz", CHECK_MS, signal);
+    if (signal.aborted || status !== 200) return;
+    const node = headers?.get("nuntwist-node");
+    if (!node || node === this.#node) return this.#restart(COOLDOWN_TICKS * WATCHDOG_MS);
+    this.#isOtherReady = true;
+    this.#moveIfDue();
+  }
+
+  #moveIfDue() {
+    const isOpening = this.#openingSince !== undefined;
+    const isDue = this.#isOtherReady && (isOpening || this.#checks > MIN_CHECKS);
+    if (isDue) {
+      this.#moves++;
+      this.#move();
+    }
+    return isDue;
   }
 }

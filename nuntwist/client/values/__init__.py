@@ -104,6 +104,7 @@ class Body(Struct, gc=False):
     retry_token: str = ""
     time: int = 0
     message_limit: int = 0
+    node: str = ""
     event: str = ""
     reason: str = ""
     sender: str = field(default="", name="from")

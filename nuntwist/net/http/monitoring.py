@@ -57,6 +57,7 @@ ELSEWHERE: Final = (
 )
 UNKNOWN: Final = b"nothing here: GET /metrics, /healthz or /readyz\n"
 MAIN_SILENT: Final = b"the main process does not respond\n"
+NODE_HEADER: Final = b"nuntwist-node"
 GET_ONLY: Final = b"this path takes GET and HEAD; POST commands to /\n"
 
 
@@ -70,6 +71,7 @@ class Monitoring(Resource):
     :param host: returns the metrics of the disk and the certificates; see :func:`host_metrics`.
     :param jobs: counts the jobs of each database.
     :param why_not_ready: returns what the application still lacks, such as a process; or None.
+    :param public_id: the id with which ``/readyz`` names this node; empty for none.
     :ivar is_main_silent: whether this is a worker whose main process does not respond.
     :ivar gather: on a node with workers, collects the metrics of all processes; otherwise None.
     :ivar by_path: the handlers for the main HTTP port, which serves ``/metrics`` only to clients on
@@ -88,6 +90,7 @@ class Monitoring(Resource):
         host: Callable[[], Iterable[Metric]] = tuple,
         jobs: Callable[[], Sequence[JobSummary]] = tuple,
         why_not_ready: Callable[[], str | None] = lambda: None,
+        public_id: str = "",
     ) -> None:
         super().__init__()
         self.host = host
@@ -97,6 +100,7 @@ class Monitoring(Resource):
         self.frames = frames
         self.links = links
         self.jobs = jobs
+        self.public_id = public_id
         self._why_not_ready = why_not_ready
         self.pipeline = lines.pipeline
         self.policy = lines.policy
@@ -122,6 +126,7 @@ class Monitoring(Resource):
         if request.path == b"/readyz":
             obstacle = self.replica_set().obstacle()
             if obstacle is None or obstacle.is_ready:
+                self._name_node(request)
                 is_reader = _role(self.replica_set().view()) == "Reader"
                 return send_response(request, 200, b"ready: reader\n" if is_reader else b"ready\n")
             return send_response(request, 503, f"not ready: {obstacle.reason}\n".encode())
@@ -136,6 +141,15 @@ class Monitoring(Resource):
             lambda _: gone.called or send_response(request, 503, MAIN_SILENT),
         )
         return NOT_DONE_YET
+
+    def _name_node(self, request: Request) -> None:
+        """Add the header that invites the clients of a silent node to reconnect. A node with a long
+        queue omits it, because they would only add to the overload."""
+        scheduler = self.pipeline.scheduler
+        has_long_queue = scheduler.is_busy or scheduler.keeps_clients_waiting
+        if self.public_id and not (scheduler.is_overloaded and has_long_queue):
+            request.setHeader(NODE_HEADER, self.public_id.encode())
+            request.setHeader(b"access-control-expose-headers", NODE_HEADER)
 
     def families(self) -> list[Metric]:
         """Return all metrics of this process."""

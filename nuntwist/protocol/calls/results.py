@@ -131,6 +131,7 @@ class LoggedIn(Struct, omit_defaults=True):
         this login.
     :ivar roles: the roles of a visitor; None for others.
     :ivar token: the token for an anonymous visitor's future logins; None for others.
+    :ivar node: the public id of the node, which ``/readyz`` also sends; empty if it is standalone.
     """
 
     resumed: bool
@@ -143,6 +144,7 @@ class LoggedIn(Struct, omit_defaults=True):
     retry_token: str
     roles: list[str] | None = None
     token: str | None = None
+    node: str = ""
 
 
 # -- rules -----------------------------------------------------------------------------------------

@@ -344,7 +344,8 @@ def plugin_method(name: str, plain: str, numbered: str, help: str) -> Method:
 METHODS: Final = {
     "login": Method(
         LoginParams, login, "database [token] [user] [session]",
-        "resumed time user rights message_limit outbox late_retries retry_token [roles] [token]",
+        "resumed time user rights message_limit outbox late_retries retry_token [roles] [token]"
+        " [node]",
         "Selects a database, or renews the token.",
     ),
     "get": Method(

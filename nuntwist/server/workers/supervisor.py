@@ -52,6 +52,7 @@ class WorkerPlan:
         cluster secret.
     :ivar sources: the application's files as the node has imported them.
     :ivar number: the number of the worker, from 1.
+    :ivar public_id: the id by which clients know the node.
     """
 
     config: NodeConfig
@@ -59,6 +60,7 @@ class WorkerPlan:
     key: bytes
     sources: Sources = ()
     number: int = 1
+    public_id: str = ""
 
 
 def reader_config(config: NodeConfig, main: str | None) -> NodeConfig:
@@ -242,9 +244,8 @@ class Workers(Service):
         for number in range(1, count + 1):
             directory = os.path.join(self._dbs_dir, DIRECTORY, str(number))
             address = worker_address(plan.address, number)
-            own = WorkerPlan(
-                replace(plan.config, dbs_dir=directory), address, plan.key, plan.sources, number
-            )
+            config = replace(plan.config, dbs_dir=directory)
+            own = replace(plan, config=config, address=address, number=number)
             self._processes.append(
                 WorkerProcess(
                     plan=own,

@@ -60,6 +60,9 @@ class WorkerService(NodeService):
     def _address(self) -> str:
         return self._plan.address
 
+    def _public_id(self) -> str:
+        return self._plan.public_id
+
     def _world(self) -> World:
         world = super()._world()
         key = self._plan.key

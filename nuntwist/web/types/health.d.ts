@@ -1,9 +1,15 @@
-/** Send a HEAD request to a node. Returns the HTTP status, or 503 if there is no response. A proxy
+/** If a WebSocket has not opened after this time, health checks begin. */
+export declare const SLOW_OPEN_MS = 3000;
+/** Send a HEAD request to a node. Returns the response, or the status 503 if there is none. A proxy
  * returns 5xx for a node that is down.
  * @param {string} address of the node's WebSocket @param {string} path
- * @param {number} timeout in milliseconds @param {AbortSignal} [signal] cancels the request */
-export declare const probeStatus: (address: string, path: string, timeout: number, signal?: AbortSignal) => Promise<number>;
-/** Finds another node when the requests on one WebSocket get no response.
+ * @param {number} timeout in milliseconds @param {AbortSignal} [signal] cancels the request
+ * @returns {Promise<{status: number, headers?: Headers}>} */
+export declare const fetchHead: (address: string, path: string, timeout: number, signal?: AbortSignal) => Promise<{
+    status: number;
+    headers?: Headers;
+}>;
+/** Finds another URL when the requests on one WebSocket get no response.
  *
  * Silence alone proves nothing, because the node may be busy or an upload may be slow. So the
  * client moves only if its node ignores a health check while another node passes a later one. */
@@ -17,5 +23,33 @@ export declare class Watchdog {
     /** Record that a message has arrived. @param {boolean} isResponse */
     received(isResponse: boolean): void;
     /** Stop for good, because the WebSocket is closed. */
+    stop(): void;
+}
+/** Leaves a silent node when the only URL leads to a load balancer. It serves all WebSockets of a
+ * session.
+ *
+ * Any node may respond to a health check there, so the responses name their nodes. The client moves
+ * if its ping gets no response, another node is ready, and its own node responds to no check. A
+ * standalone or overloaded node gives no name, and so makes no client move. */
+export declare class BalancerWatchdog {
+    #private;
+    /** @param {string} address of the WebSocket
+     * @param {() => void} ping Sends a request to which the node responds at once.
+     * @param {() => void} move Called when the client should connect again. */
+    constructor(address: string, ping: () => void, move: () => void);
+    /** Record that a WebSocket begins to open. */
+    start(): void;
+    /** Record that the WebSocket is open. */
+    opened(): void;
+    /** Record the id that the node has given in a login; without one, the watchdog is off.
+     * @param {string | undefined} node */
+    loggedIn(node: string | undefined): void;
+    /** Record that the session has caught up, which ends the back-off. */
+    online(): void;
+    /** Record that a request was sent. */
+    sent(): void;
+    /** Record that a message has arrived. @param {boolean} isResponse */
+    received(isResponse: boolean): void;
+    /** Record that the WebSocket is closed. */
     stop(): void;
 }

@@ -88,7 +88,8 @@ const actions = {
   },
   receive: (message) => socket.onmessage({ data: JSON.stringify(message) }),
   healthy: () => resolveProbe({ status: 200 }),
-  http: (target, status) => new Map(probes).get(target)({ status }),
+  http: (target, status, node) =>
+    new Map(probes).get(target)({ status, headers: new Map([["nuntwist-node", node]]) }),
   probed: () => report("probes", "are", probes.map(([target]) => target)),
   garbage: () => socket.onmessage({ data: "<html>" }),
   sleep: (seconds) => (slept += seconds * 1000),

@@ -105,8 +105,9 @@ class Play:
                 self._act("connect", URLS[:1], None)
             case ["connect", "three"]:
                 self._act("connect", [*URLS, "http://three"], None)
-            case ["http", target, status]:
-                self._act("http", target, int(status))
+            case ["http", target, rest]:
+                status, _, node = rest.partition(" from ")
+                self._act("http", target, int(status), node)
             case ["probed", *rest]:
                 self._act("probed")
                 self._expect("probes", "are", values(" ".join(rest)))
@@ -350,10 +351,13 @@ class PythonClient:
         self._run("close", self._db.close)
 
     def healthy(self) -> None:
-        self._host.health_check.receive(b"HTTP/1.1 200 OK\r\n")
+        self._host.health_check.receive(b"HTTP/1.1 200 OK\r\n\r\n")
 
-    def http(self, target: str, status: int) -> None:
-        dict(self._host.probes)[target].receive(b"HTTP/1.1 %d\r\n" % status)
+    def http(self, target: str, status: int, node: str) -> None:
+        header = f"Nuntwist-Node: {node}\r\n" if node else ""
+        check = dict(self._host.probes)[target]
+        for byte in f"HTTP/1.1 {status}\r\n{header}\r\n".encode():
+            check.receive(bytes([byte]))
 
     def probed(self) -> None:
         self._report("probes", "are", [target for target, _ in self._host.probes])

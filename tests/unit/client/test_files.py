@@ -181,7 +181,7 @@ def test_a_transfer_leaves_a_frozen_node_but_not_a_slow_one(
     def check_health(url: str, check: HealthCheck) -> None:
         checked.append(url)
         if "second" in url or not is_frozen:
-            check.receive(b"HTTP/1.1 200")
+            check.receive(b"HTTP/1.1 200 OK\r\n\r\n")
 
     monkeypatch.setattr(db.driver, "check_health", check_health)
     db.upload("photo", b"a")

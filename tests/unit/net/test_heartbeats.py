@@ -89,3 +89,21 @@ def test_the_end_of_a_frame_is_not_mistaken_for_a_pong(node: MemoryNode) -> None
     client.protocol.ping()
     client.deliver(payload)
     assert client.received_frames() == [(PING, b""), (PONG, payload)]
+
+
+@pytest.mark.parametrize("size", [2_000, 200_000])
+@pytest.mark.parametrize(("reports_progress", "count"), [(True, 2), (False, 0)])
+def test_the_sender_of_a_slow_message_hears_from_the_node_every_second(
+    node: MemoryNode, size: int, reports_progress: bool, count: int
+) -> None:
+    node.frames.reports_progress = reports_progress
+    page = node.page("board")
+    request = {"id": 9, "method": "set", "params": {"key": "k", "value": "x" * size}}
+    data = client_frame(json.dumps(request).encode())
+    for start in range(0, 600, 100):
+        node.clock.advance(0.5)
+        page.deliver(data[start : start + 100])
+    assert notifications(page) == [{"event": "receiving", "text": ""}] * count
+    page.deliver(data[600:])
+    [(_, response)] = page.received_frames()
+    assert "version" in json.loads(response)["result"]

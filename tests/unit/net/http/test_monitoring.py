@@ -8,6 +8,7 @@ import pytest
 from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 
 from nuntwist.commit.replica_set import Obstacle
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.http.monitoring import ELSEWHERE
 from nuntwist.net.http.server import HttpSite
@@ -62,6 +63,33 @@ def test_health_and_readiness_checks_are_open_to_any_address(peer: object) -> No
         assert headers["cache-control"] == "no-store"
         status, headers, body = ask(node, path, peer, "HEAD")
         assert (status, headers["content-length"], body) == (200, str(len(response)), "")
+
+
+def test_a_node_of_a_replica_set_names_itself_in_logins_and_readiness_checks() -> None:
+    node = MemoryNode()
+    node.admin("create-db board tok").close()
+    page = node.page("board")
+    assert "node" not in page.call("login", database="board", token="tok")
+    assert "nuntwist-node" not in ask(node, "/readyz")[1]
+    node.node.info.public_id = node.monitoring.public_id = "a1"
+    assert page.call("login", database="board", token="tok")["node"] == "a1"
+    _, headers, _ = ask(node, "/readyz", method="HEAD")
+    assert headers["nuntwist-node"] == "a1"
+    assert headers["access-control-expose-headers"] == "nuntwist-node"
+
+
+@pytest.mark.parametrize("queue", ["is_busy", "keeps_clients_waiting"])
+def test_an_overloaded_node_invites_no_clients_while_its_queue_is_long(
+    queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = MemoryNode()
+    node.monitoring.public_id = "a1"
+    monkeypatch.setattr(Scheduler, "is_overloaded", True)
+    assert "nuntwist-node" in ask(node, "/readyz")[1]
+    monkeypatch.setattr(Scheduler, queue, True)
+    status, headers, _ = ask(node, "/readyz")
+    assert status == 200
+    assert "nuntwist-node" not in headers
 
 
 def test_metrics_have_the_type_that_prometheus_reads() -> None:
