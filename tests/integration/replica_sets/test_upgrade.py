@@ -32,8 +32,8 @@ from tests.support.processes.harness import (
 from tests.support.processes.launcher import clean_environment
 from tests.support.processes.replica_set import Nodes
 
-PREVIOUS_RELEASE = "f3e127de24b4e00ef1497c01ad7a96c303a03909"
-"""The commit of release 2.1.0."""
+PREVIOUS_RELEASE = "d8ae964c459ac4c3061e29a9a5c45472800a87e6"
+"""The commit of release 2.2.0."""
 HERE = Path(__file__).parent
 RULES = """
 [keys."notes/{id}"]
