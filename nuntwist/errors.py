@@ -236,6 +236,10 @@ class StartError(NodeError):
     """The node cannot start; the text is one sentence for the operator."""
 
 
+class PostgresUnavailable(StartError):
+    """PostgreSQL cannot be reached, or has refused a statement. A later attempt may succeed."""
+
+
 class ConfigError(StartError):
     """A setting is wrong."""
 

@@ -9,11 +9,11 @@ import socket
 import sys
 import threading
 
-from nuntwist.accounts.config import AccountsStartError
+from nuntwist.accounts.config import READY, WAITING, AccountsStartError
 from nuntwist.accounts.server import serve
 
 CHANNEL = 3
-"""The descriptor on which the node is told that the server is ready."""
+"""The descriptor on which the node is told whether the server is ready."""
 LISTENER = 4
 """The descriptor of the listening socket."""
 
@@ -26,7 +26,11 @@ def _exit_with_node() -> None:
 
 
 def _report_ready() -> None:
-    os.write(CHANNEL, b"\n")
+    os.write(CHANNEL, READY)
+
+
+def _report_waiting() -> None:
+    os.write(CHANNEL, WAITING)
 
 
 if __name__ == "__main__":
@@ -35,7 +39,7 @@ if __name__ == "__main__":
         signal.signal(number, signal.SIG_IGN)
     threading.Thread(target=_exit_with_node, daemon=True).start()
     try:
-        serve(_report_ready, socket.socket(fileno=LISTENER))
+        serve(_report_ready, socket.socket(fileno=LISTENER), _report_waiting)
     except AccountsStartError as error:
         sys.exit(str(error))
     # All requests have finished, and unloading Django would only prolong a deployment.

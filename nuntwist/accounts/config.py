@@ -26,9 +26,15 @@ MAX_QUEUED = 40
 """How many requests may queue for their turn at an external service, and how many for the hashing
 of a password. Each occupies a thread."""
 THREADS = WORKING_THREADS + 2 * MAX_QUEUED
+POOL_SIZE = 2
+"""With this default, four instances fit into the 22 connections of a small managed PostgreSQL."""
 MALLOC_VARIABLES = {"GLIBC_TUNABLES": "glibc.malloc.arena_max=1:glibc.malloc.tcache_count=0"}
 """Makes all threads share their freed memory. With glibc's arenas and per-thread caches, the server
 keeps up to 35 MiB more after a burst. glibc reads the variable only when a program starts."""
+READY = b"r"
+"""What the server sends to the node of ``nun-db serve`` when it accepts requests."""
+WAITING = b"w"
+"""What it sends before that, while it waits for PostgreSQL."""
 SQLITE_FILE = "accounts.sqlite3"
 PENDING = "restored"
 """The folder in ``ACCOUNTS_DATA`` with restored accounts that ``nun-db serve`` must switch to."""
@@ -49,6 +55,7 @@ VARIABLES = (
     "ACCOUNTS_NODE",
     "ACCOUNTS_ORIGIN",
     "ACCOUNTS_PASSWORDS",
+    "ACCOUNTS_POSTGRES_POOL",
     "ACCOUNTS_POSTGRES_URL",
     "ACCOUNTS_SENDER",
     "ACCOUNTS_SIGN_UP",
@@ -57,6 +64,10 @@ VARIABLES = (
 
 class AccountsStartError(NodeError):
     """The accounts server cannot start; the message is one sentence for the operator."""
+
+
+class AccountsUnreachable(AccountsStartError):
+    """A connection to the database of the accounts cannot be opened, or has failed."""
 
 
 @dataclass(frozen=True)
@@ -84,6 +95,7 @@ class Config:
     address: str
     store: Path | PostgresLocation
     """The directory with the SQLite file and the secret, or the place of both in PostgreSQL."""
+    pool_size: int
     app: Path | None
     node_url: str
     database: str
@@ -127,6 +139,7 @@ def read(environ: Mapping[str, str]) -> Config:
         host=host,
         address=given.get("ACCOUNTS_ADDRESS", "127.0.0.1:3020"),
         store=_store(given),
+        pool_size=_count(given, "ACCOUNTS_POSTGRES_POOL", POOL_SIZE, least=1),
         app=Path(given["NUN_APP"]) if "NUN_APP" in given else None,
         node_url=node_url,
         database=given.get("ACCOUNTS_DATABASE") or given.get("NUN_APP_DB", "app"),
@@ -177,6 +190,10 @@ def has_own_directory(environ: Mapping[str, str]) -> bool:
 def _store(given: Mapping[str, str]) -> Path | PostgresLocation:
     location = postgres_location(given)
     if location is None:
+        if "ACCOUNTS_POSTGRES_POOL" in given:
+            raise AccountsStartError(
+                "Unset ACCOUNTS_POSTGRES_POOL: the accounts are not in PostgreSQL."
+            )
         meaning = "the directory for the accounts, or ACCOUNTS_POSTGRES_URL"
         return Path(_required(given, "ACCOUNTS_DATA", meaning))
     if has_own_directory(given):

@@ -15,15 +15,22 @@ from typing import TYPE_CHECKING, Any
 
 from django.conf import settings
 from django.core.management import call_command
-from django.db import DatabaseError, InterfaceError, OperationalError, connection, transaction
+from django.db import (
+    DatabaseError,
+    InterfaceError,
+    InternalError,
+    OperationalError,
+    connection,
+    transaction,
+)
 
-from nuntwist.accounts.config import AccountsStartError
+from nuntwist.accounts.config import AccountsStartError, AccountsUnreachable
 
 if TYPE_CHECKING:
     from nuntwist.accounts.postgresql import AccountsSchema, SessionLocks
 
-UNAVAILABLE = (OperationalError, InterfaceError)
-"""The errors of a database that is down, or too busy."""
+UNAVAILABLE = (OperationalError, InterfaceError, InternalError)
+"""The errors of a database that is down, too busy, or read-only."""
 WRITE_QUEUE_SECONDS = 20
 """How long a transaction waits for those of other threads."""
 _UNSTORABLE = re.compile(r"[\x00\ud800-\udfff]")
@@ -48,9 +55,12 @@ def set_up() -> None:
             _schema.check_connection()
             with changing_schema(_schema):
                 settings.SECRET_KEY = create_tables(_schema, secrets.token_hex(32))
+    except UNAVAILABLE as error:
+        raise AccountsUnreachable(describe(error)) from None
     except DatabaseError as error:
         raise AccountsStartError(describe(error)) from None
-    release_connection()
+    finally:
+        release_connection()
 
 
 def describe(error: Exception) -> str:

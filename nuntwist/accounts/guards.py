@@ -16,14 +16,15 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import wraps
-from typing import NoReturn
+from typing import Any, NoReturn
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from allauth.core.exceptions import ImmediateHttpResponse
 from django.conf import settings
+from django.contrib.sessions.exceptions import SessionInterrupted
+from django.contrib.sessions.middleware import SessionMiddleware
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, JsonResponse
 from django.shortcuts import render
-from django.utils.deprecation import MiddlewareMixin
 
 from nuntwist.accounts import database, limits
 from nuntwist.accounts.config import MAX_QUEUED, THREADS, WORKING_THREADS
@@ -328,12 +329,27 @@ def _hold_session(session_key: str) -> Iterator[bool]:
             yield is_locked
 
 
-class OutageMiddleware(MiddlewareMixin):
-    """Responds with 503 while the database is unavailable. Browsers keep their cookies."""
+class SessionOutageMiddleware(SessionMiddleware):
+    """Django's session middleware, which responds with 503 while the database is unavailable.
+    Browsers keep their cookies."""
 
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
         """Return the response for an exception of a view; None if it has another cause."""
-        return _outage(request, error) if isinstance(error, database.UNAVAILABLE) else None
+        # Django replaces the error of the database when it fails to update a session.
+        cause: BaseException | None = error
+        while cause is not None and not isinstance(cause, database.UNAVAILABLE):
+            cause = cause.__context__
+        return None if cause is None else _outage(request, cause)
+
+    def process_response(self, request: HttpRequest, response: Any) -> Any:
+        """Save the session, which may be the first write of the request."""
+        try:
+            return super().process_response(request, response)
+        except (SessionInterrupted, *database.UNAVAILABLE) as error:
+            outage = self.process_exception(request, error)
+            if outage is None:
+                raise
+            return outage
 
 
 def _outage(request: HttpRequest, error: Exception) -> HttpResponse:

@@ -6,6 +6,7 @@ coordinate only through advisory locks. This module does not import Django.
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -14,19 +15,17 @@ from uuid import uuid4
 
 import psycopg
 
-from nuntwist.accounts.config import AccountsStartError, PostgresLocation
+from nuntwist.accounts.config import AccountsStartError, AccountsUnreachable, PostgresLocation
 from nuntwist.base import postgresql
 
-POOL_SIZE: Final = 5
-"""The most connections that the requests of one server use. One more holds the session locks."""
 POOL_SECONDS: Final = 5
 """How long a request waits for a connection."""
 # A frozen server loses the write lock before the others stop waiting for it.
-_SESSION: Final = f"""
+_SESSION: Final = """
 SET default_transaction_isolation = 'read committed'; SET client_min_messages = warning;
 SET idle_in_transaction_session_timeout = '10s'; SET lock_timeout = '20s';
-{postgresql.SERVER_KEEPALIVES}
 """
+_logger = logging.getLogger(__name__)
 
 
 class AccountsSchema:
@@ -39,54 +38,68 @@ class AccountsSchema:
         self.name = location.schema
         self._variable = location.variable
         try:
-            self._parameters = postgresql.parse_url(location.url, location.variable)
+            self.connector = postgresql.PostgresConnector(location.url, location.variable)
         except ValueError as error:
             raise AccountsStartError(str(error)) from None
 
-    def django_settings(self) -> dict[str, Any]:
-        """Return the entry for Django's setting ``DATABASES``."""
-        set_up = f"{_SESSION}; SET search_path = {self.name}"
+    def django_settings(self, pool_size: int) -> dict[str, Any]:
+        """Return the entry for Django's setting ``DATABASES``.
 
-        # The URL's parameter "options" could set the search path too, but PgBouncer refuses it.
+        :param pool_size: the most connections that requests use. One more holds the session locks.
+        """
+        connect_for_pool = self._connect_for_pool
+
         class Connection(psycopg.Connection[Any]):
             @classmethod
             def connect(cls, *arguments: Any, **options: Any) -> Any:
-                connection = super().connect(*arguments, **options)
-                connection.execute(set_up)
-                return connection
+                return connect_for_pool(options)
 
         pool = {
             "connection_class": Connection,
             "min_size": 1,
-            "max_size": POOL_SIZE,
+            "max_size": pool_size,
             "timeout": POOL_SECONDS,
             # The pool doubles its delay after each failed attempt, until it gives up and starts
             # again. So this bounds the delay after a long outage.
             "reconnect_timeout": 2,
         }
-        # Django demands a name, whereas libpq has a default for a URL without one.
-        options = {"dbname": None, **postgresql.CLIENT_KEEPALIVES, **self._parameters, "pool": pool}
+        options = {"pool": pool}
         return {"ENGINE": "django.db.backends.postgresql", "NAME": "default", "OPTIONS": options}
+
+    def _connect_for_pool(self, options: dict[str, Any]) -> psycopg.Connection[Any]:
+        # Django demands the name of a database, but the URL decides.
+        del options["dbname"]
+        try:
+            connection = self.connector.connect(**options)
+            # The URL's parameter "options" could set the search path too, but PgBouncer refuses it.
+            connection.execute(f"{_SESSION} SET search_path = {self.name}")
+        except psycopg.Error as error:
+            self.report_waiting(error)
+            raise
+        return connection
+
+    def report_waiting(self, error: psycopg.Error) -> None:
+        """Log why a connection could not be opened."""
+        reason = self.connector.explain(error).rstrip(".")
+        _logger.warning("The accounts server waits for a connection to PostgreSQL: %s.", reason)
 
     def describe(self, error: BaseException) -> str:
         """Return the sentence for an error of psycopg, or for one that Django has wrapped."""
         cause = error.__cause__ if isinstance(error.__cause__, psycopg.Error) else error
-        reason = postgresql.explain(cause, self._parameters).rstrip(".")
+        reason = self.connector.explain(cause).rstrip(".")
         return f"Cannot use the accounts in the PostgreSQL of {self._variable}: {reason}."
 
-    def open_connection(self) -> psycopg.Connection[Any]:
-        """Open a connection outside the pool, or raise psycopg.Error."""
-        return postgresql.connect(self._parameters)
-
     @contextmanager
-    def connection(self) -> Iterator[psycopg.Connection[Any]]:
+    def connection(self) -> Iterator[postgresql.PostgresConnection]:
         """Yield a connection outside the pool.
 
         :raises AccountsStartError: the connection or a statement fails.
         """
         try:
-            with self.open_connection() as connection:
+            with self.connector.connect() as connection:
                 yield connection
+        except psycopg.OperationalError as error:
+            raise AccountsUnreachable(self.describe(error)) from None
         except psycopg.Error as error:
             raise AccountsStartError(self.describe(error)) from None
 
@@ -114,7 +127,12 @@ class AccountsSchema:
             for _ in range(2):
                 found = first.execute("SELECT current_setting('nuntwist.session', true)")
                 if found.fetchall() != [(own_mark,)]:
-                    raise psycopg.OperationalError(postgresql.SHARED_SESSIONS)
+                    raise psycopg.NotSupportedError(postgresql.SHARED_SESSIONS)
+
+    def is_temporary(self, error: AccountsUnreachable) -> bool:
+        """Whether the server of an instance should wait after this error, instead of exiting."""
+        # The node has connected with NUN_OPLOG already, so that URL has no mistake.
+        return self._variable == "NUN_OPLOG" or postgresql.lacks_connections(error)
 
     def lock_number(self, *names: str) -> int:
         """Return the number of one of this schema's advisory locks."""
@@ -131,8 +149,8 @@ class SessionLocks:
 
     def __init__(self, schema: AccountsSchema) -> None:
         self._schema = schema
-        self._connection: psycopg.Connection[Any] | None = None
-        self._in_use = threading.Lock()
+        self._connection: postgresql.PostgresConnection | None = None
+        self._connecting = threading.Lock()
 
     @contextmanager
     def hold(self, session_key: str) -> Iterator[bool]:
@@ -150,20 +168,34 @@ class SessionLocks:
                 with suppress(psycopg.Error):
                     connection.execute("SELECT pg_advisory_unlock(%s::bigint)", [number])
 
+    def check_server(self) -> None:
+        """Make all connections of this process leave a server that is frozen or was replaced.
+
+        The check uses the connection of the locks, because its statements never wait.
+        """
+        try:
+            self._schema.connector.check(self._connected())
+        except psycopg.Error as error:
+            self._schema.report_waiting(error)
+
     def _try_lock(self, number: int) -> psycopg.Connection[Any] | None:
         """Return the connection that now holds a lock; None if the lock is taken."""
-        if not self._in_use.acquire(timeout=POOL_SECONDS):
+        statement = "SELECT pg_try_advisory_lock(%s::bigint)"
+        connection = self._connected()
+        try:
+            found = connection.execute(statement, [number])
+        except psycopg.OperationalError:
+            # PostgreSQL may have restarted since the last check.
+            connection = self._connected()
+            found = connection.execute(statement, [number])
+        return connection if found.fetchall() == [(True,)] else None
+
+    def _connected(self) -> postgresql.PostgresConnection:
+        if not self._connecting.acquire(timeout=POOL_SECONDS):
             raise psycopg.OperationalError("it does not respond")
         try:
-            statement = "SELECT pg_try_advisory_lock(%s::bigint)"
-            found = None
-            if self._connection is not None:
-                # PostgreSQL may have restarted since the last request.
-                with suppress(psycopg.OperationalError):
-                    found = self._connection.execute(statement, [number])
-            if found is None:
-                self._connection = self._schema.open_connection()
-                found = self._connection.execute(statement, [number])
-            return self._connection if found.fetchall() == [(True,)] else None
+            if self._connection is None or self._connection.closed:
+                self._connection = self._schema.connector.connect()
+            return self._connection
         finally:
-            self._in_use.release()
+            self._connecting.release()

@@ -18,18 +18,24 @@ from django.db import Error
 from waitress.server import create_server
 
 from nuntwist.accounts import outbox
-from nuntwist.accounts.config import THREADS, AccountsStartError
+from nuntwist.accounts.config import THREADS, AccountsStartError, AccountsUnreachable
 
 CLEAN_SECONDS = 60
-CHECK_POOL_SECONDS = 1
+CHECK_SECONDS = 1
 _logger = logging.getLogger(__name__)
 
 
-def serve(on_ready: Callable[[], None], listener: socket.socket | None = None) -> None:
+def serve(
+    on_ready: Callable[[], None],
+    listener: socket.socket | None = None,
+    on_waiting: Callable[[], None] | None = None,
+) -> None:
     """Serve until the process gets SIGINT or SIGTERM. The environment has the settings.
 
     :param on_ready: called when the server accepts connections.
     :param listener: a listening socket to use instead of ``ACCOUNTS_ADDRESS``.
+    :param on_waiting: if given, the start waits out an outage of PostgreSQL, and calls this after
+        each attempt.
     :raises StartError: a setting is invalid, or the data or the address cannot be used.
     """
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
@@ -40,12 +46,14 @@ def serve(on_ready: Callable[[], None], listener: socket.socket | None = None) -
     from nuntwist.accounts import database
     from nuntwist.accounts.guards import limit_requests
 
-    database.set_up()
+    _set_up_database(on_waiting)
     server = _listen(limit_requests(application), settings.CONFIG.address, listener)
     print(f"The accounts server listens on {_address_of(server)}.", flush=True)
     threading.Thread(target=_clean_forever, daemon=True).start()
     if settings.SCHEMA is not None:
-        threading.Thread(target=_check_pool_forever, daemon=True).start()
+        # These need separate threads, because only the second ends a wait for a frozen server.
+        _repeat(database.replace_broken_connections)
+        _repeat(settings.SESSION_LOCKS.check_server)
     on_ready()
     server.run()
     outbox.close()
@@ -69,12 +77,30 @@ def _clean_forever() -> None:
         time.sleep(CLEAN_SECONDS)
 
 
-def _check_pool_forever() -> None:
+def _set_up_database(on_waiting: Callable[[], None] | None) -> None:
     from nuntwist.accounts import database
 
     while True:
-        time.sleep(CHECK_POOL_SECONDS)
-        database.replace_broken_connections()
+        try:
+            database.set_up()
+            return
+        except AccountsUnreachable as error:
+            if not (on_waiting and settings.SCHEMA and settings.SCHEMA.is_temporary(error)):
+                raise
+            _logger.warning("%s The accounts server keeps trying.", error)
+            on_waiting()
+        time.sleep(CHECK_SECONDS)
+
+
+def _repeat(function: Callable[[], None]) -> None:
+    """Call a function every ``CHECK_SECONDS``, in a new thread."""
+
+    def run() -> None:
+        while True:
+            function()
+            time.sleep(CHECK_SECONDS)
+
+    threading.Thread(target=run, daemon=True).start()
 
 
 def _listen(application: Any, address: str, listener: socket.socket | None) -> Any:

@@ -26,7 +26,7 @@ if isinstance(CONFIG.store, config.PostgresLocation):
     _schema = AccountsSchema(CONFIG.store)
     SCHEMA: AccountsSchema | None = _schema
     SESSION_LOCKS: SessionLocks | None = SessionLocks(_schema)
-    DATABASES = {"default": _schema.django_settings()}
+    DATABASES = {"default": _schema.django_settings(CONFIG.pool_size)}
 else:
     SCHEMA = None
     SESSION_LOCKS = None
@@ -67,8 +67,7 @@ MIDDLEWARE = [
     "django.middleware.security.SecurityMiddleware",
     "django.middleware.clickjacking.XFrameOptionsMiddleware",
     "nuntwist.accounts.guards.request_middleware",
-    "nuntwist.accounts.guards.OutageMiddleware",
-    "django.contrib.sessions.middleware.SessionMiddleware",
+    "nuntwist.accounts.guards.SessionOutageMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
@@ -98,7 +97,8 @@ LOGGING = {
             "allauth": "ERROR",
             "django": "ERROR",
             "nuntwist.accounts": "WARNING",
-            "psycopg": "WARNING",
+            # The module ``postgresql`` logs failed connections itself, with advice.
+            "psycopg": "ERROR",
             "waitress": "WARNING",
             # Silence this logger's warning, which it emits whenever a request waits for a thread.
             "waitress.queue": "ERROR",

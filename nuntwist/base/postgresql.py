@@ -1,16 +1,29 @@
-"""Connects to PostgreSQL, for the engine and for the accounts. This needs the extra
-``postgres``."""
+"""Connects to PostgreSQL, for the engine and for the accounts. This needs the extra ``postgres``.
+
+libpq chooses a host only when it connects, and has no timeout for a statement. After a failover, a
+connection would therefore stay with a server that is frozen or read-only.
+:class:`PostgresConnector` interrupts such connections, so that their users connect again.
+"""
 
 from __future__ import annotations
 
 import hashlib
+import os
 import re
-from contextlib import suppress
+import socket
+import threading
+import time
+import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.errors import ConnectionTimeout
 
+RESPONSE_SECONDS: Final = 5.0
+"""The timeout of the statements that set up or check a connection."""
 CONNECT_SECONDS: Final = 2
 """How long each host of the URL is tried, unless the URL has ``connect_timeout``."""
 SERVER_KEEPALIVES: Final = """
@@ -29,14 +42,24 @@ SHARED_SESSIONS: Final = (
     "a connection does not keep its session, as behind PgBouncer in transaction or statement mode;"
     " connect to the server itself, or set pool_mode = session"
 )
+NO_RESPONSE: Final = (
+    "it does not respond, waits for its standby, or is a pooler without a free connection"
+)
+MORE_CONNECTIONS: Final = (
+    "Allow more connections in PostgreSQL, or use fewer (docs/reference/instances.md#connections)"
+)
+# libpq reports no SQLSTATE for a failed connection attempt, so only the text identifies the cause.
+_NO_FREE_CONNECTION: Final = re.compile(
+    "too many (clients|connections)|remaining connection slots|no more connections allowed"
+)
+_SERVER_STATE: Final = """
+SELECT extract(epoch FROM pg_postmaster_start_time()),
+    current_setting('transaction_read_only')::bool
+"""
 
 
-def parse_url(url: str, variable: str) -> dict[str, Any]:
-    """Return the parameters of libpq for a URL.
-
-    :param variable: the setting that holds the URL, for the error.
-    :raise ValueError: if the URL is invalid. The message omits the URL, which may hold a password.
-    """
+def _parse_url(url: str, variable: str) -> dict[str, Any]:
+    """Return the parameters of libpq for a URL, or raise ValueError."""
     with suppress(psycopg.Error, ValueError):
         given: dict[str, Any] = conninfo_to_dict(url)
         # If a password has an unencoded special character, libpq parses part of it as the host,
@@ -46,35 +69,179 @@ def parse_url(url: str, variable: str) -> dict[str, Any]:
         user = given.get("user", "")
         if "@" not in shown and "?" not in user and re.fullmatch(r"[\d,]*", ports):
             defaults = {"connect_timeout": CONNECT_SECONDS, "application_name": "nuntwist"}
-            return defaults | given | {"target_session_attrs": "primary"}
+            return CLIENT_KEEPALIVES | defaults | given
     raise ValueError(
         f"{variable} is not a valid URL of PostgreSQL. Percent-encode the special characters of a "
         "password."
     )
 
 
-def connect(parameters: dict[str, Any]) -> psycopg.Connection[Any]:
-    """Open a connection in autocommit mode, on which each side notices if the other vanishes.
+class PostgresConnection(psycopg.Connection[Any]):
+    """A connection that another thread can interrupt.
 
-    :raise psycopg.Error: if that fails.
+    :ivar server: the time at which its server has started. Unlike the address, that changes with
+        every failover, also behind a proxy.
+    :ivar is_writable: whether the server accepted writes at the last :meth:`read_server_state`.
     """
-    connection = psycopg.connect(autocommit=True, **CLIENT_KEEPALIVES | parameters)
-    try:
-        connection.execute(SERVER_KEEPALIVES)
-    except psycopg.Error:
-        connection.close()
-        raise
-    return connection
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.server: object = None
+        self.is_writable = False
+        # With a duplicate of libpq's socket, ``interrupt`` never uses a closed descriptor.
+        self._socket = socket.socket(fileno=os.dup(self.fileno()))
+        self._socket_lock = threading.Lock()
+        weakref.finalize(self, self._socket.close)
+
+    def read_server_state(self) -> None:
+        """Update ``server`` and ``is_writable``, or raise psycopg.Error."""
+        with self.limited():
+            ((self.server, is_read_only),) = self.execute(_SERVER_STATE, prepare=False)
+        self.is_writable = not is_read_only
+
+    def has_ended(self) -> bool:
+        """Whether an idle connection is closed. A server sends nothing on such a connection unless
+        it is closing it, so any readable data counts as closed."""
+        with self._socket_lock:
+            try:
+                self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+            except OSError as error:
+                return not isinstance(error, BlockingIOError)
+        return True
+
+    @contextmanager
+    def limited(self) -> Iterator[None]:
+        """Interrupt the statements of a ``with`` block after ``RESPONSE_SECONDS``.
+
+        :raise psycopg.errors.ConnectionTimeout: if they were interrupted for that reason.
+        """
+        deadline = time.monotonic() + RESPONSE_SECONDS
+        timer = threading.Timer(RESPONSE_SECONDS, self.interrupt)
+        timer.daemon = True
+        timer.start()
+        try:
+            yield
+        except psycopg.OperationalError:
+            if time.monotonic() >= deadline:
+                raise ConnectionTimeout(NO_RESPONSE) from None
+            raise
+        finally:
+            timer.cancel()
+
+    def interrupt(self) -> None:
+        """Make all statements fail in this process, without cancelling one in the server."""
+        with self._socket_lock, suppress(OSError), self._socket:
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        super().close()
+        self.interrupt()
 
 
-def explain(error: BaseException, parameters: dict[str, Any]) -> str:
-    """Describe an error in one line, without passwords and without the content of rows."""
-    primary = error.diag.message_primary if isinstance(error, psycopg.Error) else None
-    text = primary or str(error)
-    for secret in ("password", "sslpassword"):
-        if parameters.get(secret):
-            text = text.replace(parameters[secret], "***")
-    return " ".join(text.split())
+class PostgresConnector:
+    """Opens connections for a URL, and keeps them all on the server that accepts writes.
+
+    Any thread may use it. Its methods block.
+
+    :param variable: the setting that holds the URL, for the error.
+    :ivar parameters: the parameters of libpq. The host that has last accepted writes is the first.
+    :raise ValueError: if the URL is invalid. The message omits the URL, which may hold a password.
+    """
+
+    def __init__(self, url: str, variable: str) -> None:
+        self.parameters = _parse_url(url, variable)
+        self._connections: weakref.WeakSet[PostgresConnection] = weakref.WeakSet()
+        self._lock = threading.Lock()
+
+    def connect(self, **options: Any) -> PostgresConnection:
+        """Open a connection in autocommit mode, on which each side notices if the other vanishes.
+        If no host accepts writes, it leads to a read-only primary, which still serves reads.
+
+        :param options: further arguments of ``psycopg.connect``.
+        :raise psycopg.Error: if that fails.
+        """
+        connection = self._open("primary", options)
+        if not connection.is_writable:
+            with suppress(psycopg.Error):
+                writable = self._open("read-write", options)
+                connection.close()
+                return writable
+        return connection
+
+    def check(self, connection: PostgresConnection) -> None:
+        """Interrupt all connections to the server of this one, if that server does not respond, or
+        if another one accepts the writes now. Call this about once a second.
+
+        :raise psycopg.Error: if the connection has failed.
+        """
+        try:
+            connection.read_server_state()
+        except ConnectionTimeout:
+            for other in self._all_connections():
+                if other.server == connection.server:
+                    other.interrupt()
+            raise
+        if connection.is_writable:
+            self._leave_other_servers(connection)
+        else:
+            with suppress(psycopg.Error):
+                self._open("read-write", {}).close()
+
+    def explain(self, error: BaseException) -> str:
+        """Describe an error in one line, without passwords and without the content of rows."""
+        primary = error.diag.message_primary if isinstance(error, psycopg.Error) else None
+        text = primary or str(error)
+        for secret in ("password", "sslpassword"):
+            if self.parameters.get(secret):
+                text = text.replace(self.parameters[secret], "***")
+        text = " ".join(text.split())
+        if lacks_connections(error):
+            return f"it has no free connection ({text}). {MORE_CONNECTIONS}"
+        return text
+
+    def _open(self, target: str, options: dict[str, Any]) -> PostgresConnection:
+        required = {"autocommit": True, "target_session_attrs": target}
+        connection = PostgresConnection.connect(**self.parameters | options | required)
+        try:
+            with connection.limited():
+                connection.execute(SERVER_KEEPALIVES)
+            connection.read_server_state()
+        except psycopg.Error:
+            connection.close()
+            raise
+        if connection.is_writable:
+            # Otherwise each new connection would wait for the timeout of a lost first host.
+            self.parameters = with_host_first(self.parameters, connection.info)
+            self._leave_other_servers(connection)
+        with self._lock:
+            self._connections.add(connection)
+        return connection
+
+    def _all_connections(self) -> list[PostgresConnection]:
+        with self._lock:
+            return list(self._connections)
+
+    def _leave_other_servers(self, connection: PostgresConnection) -> None:
+        for other in self._all_connections():
+            if other.server != connection.server:
+                other.interrupt()
+
+
+def with_host_first(parameters: dict[str, Any], used: psycopg.ConnectionInfo) -> dict[str, Any]:
+    """Return the parameters with their lists of hosts and ports rotated to the used host."""
+    wanted = {"host": used.host, "hostaddr": used.hostaddr, "port": str(used.port)}
+    lists = {key: parameters[key].split(",") for key in wanted if "," in parameters.get(key, "")}
+    for place in range(min(map(len, lists.values()), default=0)):
+        # An empty item stands for the default.
+        if all(items[place] in (wanted[key], "") for key, items in lists.items()):
+            rotated = {key: ",".join(items[place:] + items[:place]) for key, items in lists.items()}
+            return parameters | rotated
+    return parameters
+
+
+def lacks_connections(error: BaseException) -> bool:
+    """Whether an error says that PostgreSQL or PgBouncer has reached its limit of connections."""
+    return _NO_FREE_CONNECTION.search(str(error)) is not None
 
 
 def lock_number(*names: str) -> int:

@@ -27,7 +27,7 @@ from nuntwist.cli.output import CliError, remark
 from nuntwist.client.env_file import ENV_FILE, read_variables
 from nuntwist.client.errors import Invalid
 from nuntwist.errors import StartError
-from nuntwist.server.children.supervision import ChildProcess, restart_delay
+from nuntwist.server.children.supervision import START_SECONDS, ChildProcess, restart_delay
 
 CHECK_SECONDS: Final = 0.25
 STOP_SECONDS: Final = 10.0
@@ -133,8 +133,9 @@ class AccountsService(Service):
 
     def _check(self) -> None:
         if self._process is not None:
-            return
-        if self._clock.seconds() >= self._retry_at and self._may_start():
+            if self._process.is_waiting:
+                self._refuse_waiting_requests()
+        elif self._clock.seconds() >= self._retry_at and self._may_start():
             self._spawn()
         elif self.first_start.called:
             self._refuse_waiting_requests()
@@ -193,18 +194,21 @@ def _switch_to_restored(directory: Path) -> None:
     _logger.info("the accounts were restored; the previous ones are in {path}", path=previous)
 
 
-class _ReadyChannel(Protocol):
-    """Receives the byte that the accounts server sends when it accepts requests."""
+class _StateChannel(Protocol):
+    """Receives the bytes with which the accounts server reports its state."""
 
-    def __init__(self, on_ready: Callable[[], None]) -> None:
-        self._on_ready = on_ready
+    def __init__(self, on_state: Callable[[bytes], None]) -> None:
+        self._on_state = on_state
 
     def dataReceived(self, data: bytes) -> None:
-        self._on_ready()
+        self._on_state(data[-1:])
 
 
 class _AccountsProcess(ChildProcess):
-    """One run of ``python -m nuntwist.accounts``."""
+    """One run of ``python -m nuntwist.accounts``.
+
+    :ivar is_waiting: whether its start waits for PostgreSQL.
+    """
 
     def __init__(
         self,
@@ -214,15 +218,20 @@ class _AccountsProcess(ChildProcess):
         clock: IClock,
     ) -> None:
         super().__init__(reactor, clock)
+        self.is_waiting = False
         self._report_ready = on_ready
         self._report_end = on_end
 
     def start(self, environment: Mapping[str, str], listener: socket.socket) -> None:
         """Start the process; raise OSError if that fails."""
-        channel = _ReadyChannel(self._on_ready)
+        channel = _StateChannel(self._on_state)
         self._spawn("nuntwist.accounts", None, channel, [listener.fileno()], environment)
 
-    def _on_ready(self) -> None:
+    def _on_state(self, state: bytes) -> None:
+        self.is_waiting = state == accounts_config.WAITING
+        if self.is_waiting:
+            self._watchdog.expect(START_SECONDS)
+            return
         self._watchdog.stop()
         self._report_ready()
 

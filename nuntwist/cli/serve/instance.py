@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 import os
+import random
 import socket
 import time
 from contextlib import ExitStack, suppress
@@ -24,14 +25,16 @@ from nuntwist.access.rule_compatibility import NEEDS_BUCKET
 from nuntwist.access.rules import parser
 from nuntwist.base.addresses import in_short
 from nuntwist.base.lifecycle import Timer
+from nuntwist.base.postgresql import lacks_connections
 from nuntwist.cli.output import remark
 from nuntwist.cli.rule_lines import check_rules
 from nuntwist.cli.serve.peer_port import external_address, open_peer_port
 from nuntwist.cli.serve.served_node import ServedNode
-from nuntwist.cli.serve.stored_set import PostgresUnavailable, StoredSet
+from nuntwist.cli.serve.stored_set import StoredSet
 from nuntwist.config import make_config
 from nuntwist.database.database import HAD_RULES_KEY
-from nuntwist.errors import CommandError, StartError
+from nuntwist.errors import CommandError, PostgresUnavailable, StartError
+from nuntwist.interfaces import Engine
 from nuntwist.server.app_folder import RULES_FILE
 from nuntwist.server.deployment import create_database
 
@@ -72,6 +75,21 @@ class Instance(ServedNode):
         self._first_rules_index = 0
         self._checks_without_primary = 0
         self._has_warned_of_app_data = False
+
+    def _open_engine(self) -> Engine:
+        # The URL has just worked, so PostgreSQL is failing over, or has no free connection.
+        reported = None
+        while True:
+            try:
+                return super()._open_engine()
+            except PostgresUnavailable as error:
+                if str(error) != reported:
+                    reported = str(error)
+                    remark(f"{error} This instance keeps trying.")
+            # Instances that keep a connection while they wait could block each other for ever.
+            self._stored_set.close()
+            time.sleep(RETRY_SECONDS * random.uniform(0.5, 1.5))
+            self._stored_set = _wait_for_postgres(is_first=False)
 
     def _listen(self) -> None:
         super()._listen()
@@ -195,6 +213,8 @@ def _wait_for_postgres(is_first: bool) -> StoredSet:
                 " restore-app is not running any more, repeat it."
             )
         except PostgresUnavailable as error:
+            if lacks_connections(error):
+                deadline = math.inf
             if time.monotonic() > deadline:
                 raise
             limit = "" if deadline == math.inf else f" for {POSTGRES_SECONDS:g} s"

@@ -15,7 +15,7 @@ from typing import Any, Final, Self
 import psycopg
 
 from nuntwist.base import postgresql
-from nuntwist.errors import ConfigError, StartError
+from nuntwist.errors import ConfigError, PostgresUnavailable
 from nuntwist.settings import Settings, set_name
 
 LOCK_SECONDS: Final = 3
@@ -27,13 +27,9 @@ CREATE TABLE IF NOT EXISTS nuntwist_restores (set_name text PRIMARY KEY)
 """
 
 
-class PostgresUnavailable(StartError):
-    """PostgreSQL cannot be reached, or has refused a statement."""
-
-
 class StoredSet:
     """A connection to the PostgreSQL of a replica set. Its methods block, and raise
-    :class:`PostgresUnavailable`. Closing it releases its lock.
+    PostgresUnavailable. Closing it releases its lock.
 
     :raise ConfigError: if the URL is invalid.
     """
@@ -42,11 +38,11 @@ class StoredSet:
         self._name = name
         self._lock = postgresql.lock_number("restore", name)
         try:
-            self._parameters = postgresql.parse_url(url, "NUN_OPLOG")
+            self._connector = postgresql.PostgresConnector(url, "NUN_OPLOG")
         except ValueError as error:
             raise ConfigError(str(error)) from None
         try:
-            self._connection = postgresql.connect(self._parameters)
+            self._connection = self._connector.connect()
         except psycopg.Error as error:
             raise self._unavailable(error) from None
 
@@ -117,11 +113,12 @@ class StoredSet:
 
     def _run(self, statement: str, *values: object) -> list[Any]:
         try:
-            cursor = self._connection.execute(statement, values or None)
+            with self._connection.limited():
+                cursor = self._connection.execute(statement, values or None)
             return [] if cursor.description is None else cursor.fetchall()
         except psycopg.Error as error:
             raise self._unavailable(error) from None
 
     def _unavailable(self, error: psycopg.Error) -> PostgresUnavailable:
-        reason = postgresql.explain(error, self._parameters).rstrip(".")
+        reason = self._connector.explain(error).rstrip(".")
         return PostgresUnavailable(f"Cannot use the PostgreSQL of NUN_OPLOG: {reason}.")

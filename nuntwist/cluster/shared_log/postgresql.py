@@ -19,12 +19,11 @@ from __future__ import annotations
 
 import hashlib
 import os
-import socket
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator
-from contextlib import closing, contextmanager, suppress
-from queue import SimpleQueue
+from collections.abc import Callable, Generator
+from contextlib import closing
+from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 from uuid import uuid4
 
@@ -34,17 +33,23 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from nuntwist.base.postgresql import SERVER_KEEPALIVES, SHARED_SESSIONS, explain, parse_url
-from nuntwist.errors import EngineRefuses, EngineUnavailable, StartError
+from nuntwist.base.postgresql import (
+    SHARED_SESSIONS,
+    PostgresConnection,
+    PostgresConnector,
+    lacks_connections,
+)
+from nuntwist.errors import EngineRefuses, EngineUnavailable, PostgresUnavailable, StartError
 from nuntwist.interfaces import Engine, ISharedLog, ISharedLogKind, LogPage
 
 _T = TypeVar("_T")
+_Call = tuple[Callable[[], Any], Deferred[Any]]
 
 READ_BYTES: Final = 1 << 20
 """A read returns no more entries once their total size has reached this many bytes."""
-RESPONSE_SECONDS: Final = 5.0
-"""The timeout, in seconds, for the SQL statements that set up a connection or listen for
-notifications. They need their own timeout because no caller cancels them."""
+IDLE_SECONDS: Final = 10.0
+"""How long the checkpoint log keeps an unused connection. This exceeds the pause after a failed
+checkpoint, so that the next attempt can use a connection that was slow to open."""
 PROBE_SECONDS: Final = 1.0
 """How often the listening connection polls, which also detects a dead server."""
 CONFIRM_SECONDS: Final = 0.005
@@ -60,10 +65,9 @@ _REFUSALS: Final = ("25006", "42501", "53100", "54", "23", "P0")
 lacks a privilege, the disk is full, or a limit, a constraint or a trigger objects."""
 
 # The statements below rely on these session settings.
-_SESSION: Final = f"""
+_SESSION: Final = """
 SET default_transaction_isolation = 'read committed'; SET client_min_messages = warning;
 SET statement_timeout = 0; SET lock_timeout = '3s';
-{SERVER_KEEPALIVES}
 """
 _MARK_SESSION: Final = "SELECT set_config('nuntwist.session', %s, false)"
 _SESSION_MARK: Final = "SELECT current_setting('nuntwist.session', true)"
@@ -122,40 +126,25 @@ class _Connection:
     One thread at a time uses it; ``interrupt`` may be called from any.
     """
 
-    def __init__(self, parameters: dict[str, Any], log: str) -> None:
-        self._parameters = parameters
+    def __init__(self, connector: PostgresConnector, log: str) -> None:
+        self._connector = connector
         self._channel = "nuntwist_" + hashlib.sha256(log.encode()).hexdigest()[:32]
         self._names = {"log": log, "channel": self._channel}
-        self._open: psycopg.Connection[Any] | None = None
-        self._socket: socket.socket | None = None
-        """A duplicate of libpq's socket, so that ``interrupt`` never uses a closed descriptor."""
-        self._lock = threading.Lock()
+        self._open: PostgresConnection | None = None
         self._wait_cancelled = False
         self._mark = uuid4().hex
         self.has_standby = False  # Whether the server has a synchronous standby.
         self.has_asynchronous_standby = False  # Whether it has only asynchronous ones.
 
-    def connect(self) -> psycopg.Connection[Any]:
+    def connect(self) -> PostgresConnection:
         """Connect unless connected. Each new connection checks its server's durability settings."""
-        if self._open is None or self._has_ended():
+        if self._open is None or self._open.has_ended():
             self.close()
-            self._open = psycopg.connect(autocommit=True, **self._parameters)
-            self._socket = socket.socket(fileno=os.dup(self._open.fileno()))
+            self._open = self._connector.connect()
             self._open.add_notice_handler(self._noticed)
-            with self.limited():
+            with self._open.limited():
                 self._prepare(self._open)
         return self._open
-
-    def _has_ended(self) -> bool:
-        """Whether the server has closed the session. A server sends nothing on an idle connection
-        unless it is closing it, so any readable data counts as closed."""
-        with self._lock:
-            try:
-                if self._socket is not None:
-                    self._socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-            except OSError as error:
-                return not isinstance(error, BlockingIOError)
-        return True
 
     def _prepare(self, connection: psycopg.Connection[Any]) -> None:
         connection.execute(_SESSION)
@@ -185,8 +174,9 @@ class _Connection:
     def _has_several_hosts(self, connection: psycopg.Connection[Any]) -> bool:
         """Whether the URL lists several hosts, or else the environment or a service file does."""
         used = connection.info.get_parameters()
+        given = self._connector.parameters
         return any(
-            "," in self._parameters.get(key, os.environ.get(variable, "")) + used.get(key, "")
+            "," in given.get(key, os.environ.get(variable, "")) + used.get(key, "")
             for key, variable in (("host", "PGHOST"), ("hostaddr", "PGHOSTADDR"))
         )
 
@@ -200,7 +190,7 @@ class _Connection:
         :raise EngineUnavailable: if the connection now has another server session.
         """
         assert self._open is not None
-        with self.limited():
+        with self._open.limited():
             marks = {self._open.execute(_SESSION_MARK).fetchone() for _ in range(2)}
         if marks != {(self._mark,)}:
             raise EngineUnavailable(SHARED_SESSIONS)
@@ -223,50 +213,32 @@ class _Connection:
     def listen(self) -> Generator[int]:
         """Yield the numbers of confirmed entries until the connection fails."""
         connection = self.connect()
-        with self.limited():
+        with connection.limited():
             connection.execute(f"LISTEN {self._channel}")
         while True:
-            with self.limited():
+            self._connector.check(connection)
+            with connection.limited():
                 rows = self.run(_CONFIRMED)
             yield from (number for (number,) in rows if number)
             with closing(connection.notifies(timeout=PROBE_SECONDS)) as notifications:
                 for notification in notifications:
                     yield int(notification.payload)
 
-    @contextmanager
-    def limited(self) -> Iterator[None]:
-        """Interrupt the statements of a block if they take too long."""
-        timer = threading.Timer(RESPONSE_SECONDS, self.interrupt)
-        timer.daemon = True
-        timer.start()
-        try:
-            yield
-        except psycopg.OperationalError:
-            if timer.finished.is_set() or self._socket is None:
-                raise EngineUnavailable("it does not respond, or waits for its standby") from None
-            raise
-        finally:
-            timer.cancel()
-
     def interrupt(self) -> None:
         """Make the current statement fail in this process, without cancelling it in the server."""
-        with self._lock:
-            duplicate, self._socket = self._socket, None
-        if duplicate is not None:
-            with duplicate, suppress(OSError):
-                duplicate.shutdown(socket.SHUT_RDWR)
+        if (connection := self._open) is not None:
+            connection.interrupt()
 
     def close(self) -> None:
         if self._open is not None:
             self._open.close()
             self._open = None
-        self.interrupt()
 
     def explain(self, error: Exception) -> str:
         """Describe an error in one line, without passwords and without the content of rows."""
         if isinstance(error, DuplicatePreparedStatement | InvalidSqlStatementName):
             return SHARED_SESSIONS
-        return explain(error, self._parameters)
+        return self._connector.explain(error)
 
 
 @implementer(ISharedLog)
@@ -275,7 +247,7 @@ class PostgresLog:
     second listens for notifications."""
 
     def __init__(
-        self, parameters: dict[str, Any], name: str, reactor: Any, warn: Callable[[], None]
+        self, connector: PostgresConnector, name: str, reactor: Any, warn: Callable[[], None]
     ) -> None:
         """Connect, check the settings, and create the log unless it exists.
 
@@ -284,14 +256,15 @@ class PostgresLog:
         """
         self._reactor = reactor
         self._warn = warn
-        self._connection = _Connection(parameters, name)
-        self._listener = _Connection(parameters, name)
-        self._calls: SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = SimpleQueue()
+        self._connection = _Connection(connector, name)
+        self._listener = _Connection(connector, name)
+        self._calls: SimpleQueue[_Call | None] = SimpleQueue()
         self._appended = 0
         """The number of an entry that this node has appended but not yet marked as committed in the
         column ``confirmed``; 0 if there is none."""
         self._followers: list[Callable[[int, bytes | None], None]] = []
         self._closed = threading.Event()
+        self._is_executing = False  # Whether the statements of a call are running.
         self._at_start(self._connection.connect)
         self.has_standby = self._connection.has_standby
         self.has_asynchronous_standby = self._connection.has_asynchronous_standby
@@ -302,11 +275,15 @@ class PostgresLog:
             step()
         except (psycopg.Error, OSError, EngineUnavailable) as error:
             self._connection.close()
-            raise EngineUnavailable(self._connection.explain(error)) from None
+            raise EngineUnavailable(self._connection.explain(error)) from error
 
     def check_session(self) -> None:
         """Detect a pooler that shares sessions. This blocks, and must precede all other calls."""
         self._at_start(self._connection.check_session)
+
+    def disconnect(self) -> None:
+        """Give up the connection until the first call. This must precede all calls."""
+        self._connection.close()
 
     def append(self, after: int, data: bytes) -> Deferred[bool]:
         def append() -> bool:
@@ -360,31 +337,47 @@ class PostgresLog:
         self._listener.interrupt()
 
     def _call(self, function: Callable[[], _T]) -> Deferred[_T]:
-        # Cancelling the Deferred interrupts whichever statement is running: that of this call, or
-        # that of an earlier call which this one is queued behind.
-        result: Deferred[_T] = Deferred(lambda _: self._connection.interrupt())
+        result: Deferred[_T] = Deferred(self._cancel)
         if self._closed.is_set():
             result.errback(EngineUnavailable("PostgreSQL: the connection is closed"))
         else:
             self._calls.put((function, result))
         return result
 
+    def _cancel(self, _: object) -> None:
+        # Interrupt whichever call is running: this one, or one that it is queued behind. A
+        # connection attempt continues, because it can take longer than any call may.
+        if self._is_executing:
+            self._connection.interrupt()
+
+    def _next_call(self) -> _Call | None:
+        try:
+            return self._calls.get(timeout=IDLE_SECONDS)
+        except Empty:
+            if not self._followers:
+                self._connection.close()
+            return self._calls.get()
+
     def _work(self) -> None:
         connection = self._connection
-        while call := self._calls.get():
+        while call := self._next_call():
             function, result = call
             if result.called:
                 continue
             try:
+                self._is_executing = False
                 if not self._closed.is_set():
                     connection.connect()
                     self._note_standby(connection.has_asynchronous_standby)
-                if self._closed.is_set() or result.called:
+                if self._closed.is_set():
                     raise EngineUnavailable("the connection is closed")
+                if result.called:
+                    continue
+                self._is_executing = True
                 outcome = function()
             except EngineRefuses as refusal:
                 # Keep the connection: it still serves reads, and a new one could not be set up on a
-                # read-only server.
+                # read-only server. The listener interrupts it once another server accepts writes.
                 outcome = refusal
             except Exception as error:
                 outcome = EngineUnavailable(f"PostgreSQL: {connection.explain(error)}")
@@ -405,22 +398,29 @@ class PostgresLog:
         self.has_asynchronous_standby = is_asynchronous
 
     def _listen(self) -> None:
+        has_warned = False
         while not self._closed.is_set():
-            # Errors can be ignored here, because the node also polls the log and reports failures.
-            with (
-                suppress(psycopg.Error, OSError, EngineUnavailable, ValueError),
-                closing(self._listener),
-                closing(self._listener.listen()) as numbers,
-            ):
-                for number in numbers:
-                    if self._closed.is_set():
-                        return
-                    self._reactor.callFromThread(self._tell, number)
+            try:
+                with closing(self._listener), closing(self._listener.listen()) as numbers:
+                    for number in numbers:
+                        if self._closed.is_set():
+                            return
+                        has_warned = False
+                        self._reactor.callFromThread(self._tell, number)
+            except (psycopg.Error, OSError, EngineUnavailable, ValueError) as error:
+                # The node also polls the log, and so reports all other failures itself.
+                if lacks_connections(error) and not has_warned:
+                    has_warned = True
+                    self._reactor.callFromThread(_warn_of_delay, self._listener.explain(error))
             self._closed.wait(PROBE_SECONDS / 4)
 
     def _tell(self, number: int) -> None:
         for tell in self._followers:
             tell(number, None)
+
+
+def _warn_of_delay(why: str) -> None:
+    _logger.warn("changes arrive late while this node waits for PostgreSQL: {why}", why=why)
 
 
 def _fire(result: Deferred[Any], outcome: object) -> None:
@@ -440,9 +440,10 @@ class PostgresKind:
 
     def open(self, url: str, set_name: str, reactor: object) -> Engine:
         try:
-            parameters = parse_url(url, "NUN_OPLOG")
+            connector = PostgresConnector(url, "NUN_OPLOG")
         except ValueError as error:
             raise StartError(str(error)) from None
+        parameters = connector.parameters
         description = "PostgreSQL at " + parameters.get("host", "its default host")
         for key, label in (("port", "port"), ("dbname", "database")):
             if parameters.get(key, "").strip(","):
@@ -458,13 +459,17 @@ class PostgresKind:
 
         try:
             # Both logs are on the same server, so only the first one warns about its standby.
-            logs.append(PostgresLog(parameters, f"{set_name}/entries", reactor, warn))
-            logs.append(PostgresLog(parameters, f"{set_name}/checkpoints", reactor, lambda: None))
+            logs.append(PostgresLog(connector, f"{set_name}/entries", reactor, warn))
+            logs.append(PostgresLog(connector, f"{set_name}/checkpoints", reactor, lambda: None))
             for log in logs:
                 log.check_session()
         except EngineUnavailable as error:
             close()
-            raise StartError(f"Cannot use {description}: {str(error).rstrip('.')}.") from None
+            may_pass = isinstance(error.__cause__, psycopg.OperationalError)
+            kind = PostgresUnavailable if may_pass else StartError
+            raise kind(f"Cannot use {description}: {str(error).rstrip('.')}.") from None
+        # Most nodes never need the checkpoint log, and a small server has few connections.
+        logs[1].disconnect()
         warning = (
             f"{description} has no synchronous standby. If its disk is lost, so are acknowledged"
             " writes; use a single server for development only."

@@ -18,12 +18,12 @@ from typing import Any, TypeVar
 import httpx
 import pytest
 
-from nuntwist.accounts.postgresql import POOL_SIZE
+from nuntwist.accounts.config import POOL_SIZE
 from tests.support.browsers.domain import GitHub, Mail, served
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.instances import NUN_DB, nun_db
 from tests.support.processes.visitor import ORIGIN
-from tests.support.servers.postgresql import PASSWORD, Postgres
+from tests.support.servers.postgresql import PASSWORD, Postgres, url_of
 
 LOGIN = "/accounts/login/"
 CODE = "/accounts/login/code/"
@@ -266,6 +266,47 @@ def test_an_outage_signs_nobody_out_and_ends_unaided(on_postgres: Site, postgres
     wait_until(lambda: member.send("POST", "/accounts/token").is_success, "a token")
     assert [member.grant()["user"], guest.grant()["user"]] == users
     assert newcomer.submit(CODE, code=code).status_code == 302
+
+
+def test_a_read_only_primary_serves_tokens_and_is_left_for_a_promoted_standby() -> None:
+    with (
+        Postgres() as primary,
+        primary.add_standby() as standby,
+        site_of(1, ACCOUNTS_POSTGRES_URL=url_of(primary.port, standby.port)) as site,
+    ):
+        member, newcomer = site.browser(), site.browser()
+        user = member.sign_in("member@a.test")["user"]
+        code = newcomer.ask("new@a.test")
+        primary.configure("default_transaction_read_only", "on")
+        responses = [
+            site.browser().submit(LOGIN, email="member@a.test"),
+            site.browser().submit("/accounts/github/login/"),
+            newcomer.submit(CODE, code="WRONG1"),
+            newcomer.submit(CODE, code=code),
+            member.submit("/accounts/logout/"),
+        ]
+        assert [response.status_code for response in responses] == [503] * len(responses)
+        assert member.grant()["user"] == user
+        standby.promote()
+        standby.configure("synchronous_standby_names", "")
+        wait_until(lambda: newcomer.submit(CODE, code=code).status_code == 302, "the sign-in")
+        assert not newcomer.grant()["guest"]
+
+
+def test_a_frozen_primary_is_left_for_a_promoted_standby() -> None:
+    with (
+        Postgres() as primary,
+        primary.add_standby() as standby,
+        site_of(1, ACCOUNTS_POSTGRES_URL=url_of(primary.port, standby.port)) as site,
+    ):
+        member = site.browser()
+        user = member.sign_in("member@a.test")["user"]
+        primary.pause()
+        assert member.send("POST", "/accounts/token").status_code == 503
+        standby.promote()
+        standby.configure("synchronous_standby_names", "")
+        wait_until(lambda: member.send("POST", "/accounts/token").is_success, "a token")
+        assert site.browser().sign_in("member@a.test")["user"] == user
 
 
 def test_the_commands_work_on_postgres_and_a_backup_moves_in_both_directions(

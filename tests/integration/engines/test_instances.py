@@ -7,6 +7,7 @@ import re
 import socket
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -92,9 +93,6 @@ def test_instances_start_together_and_only_the_release_command_changes_the_rules
     ann = Visitor(first.port)
     ann.sign_in()
     assert user_at(ann, second) == user_at(ann, with_worker)
-    assert postgres.sql("SELECT count(*) FROM pg_stat_activity WHERE usename = 'nuntwist'") < [
-        (36,)
-    ]
     first.wait_for("is neither shared with the other instances nor kept")
 
     (port,) = re.findall(r"for other instances on 127.0.0.1:(\d+)", first.log)
@@ -128,6 +126,29 @@ def test_instances_start_together_and_only_the_release_command_changes_the_rules
     old_release = serve(**settings).ready()
     assert old_release.admin.get_rules("app").endswith("# release 2\n")
     assert user_at(ann, old_release).startswith("account:")
+
+
+def test_four_instances_fit_into_22_connections_and_one_that_lacks_some_waits(
+    serve: Serve, settings: dict[str, str], postgres: Postgres
+) -> None:
+    postgres.sql(f"CREATE ROLE small LOGIN CONNECTION LIMIT 2 PASSWORD '{PASSWORD}'")
+    postgres.sql("CREATE DATABASE small OWNER small")
+    settings["NUN_OPLOG"] = postgres.url.replace("nuntwist", "small")
+    first = serve(**settings).wait_for("it has no free connection")
+    # These connections suffice for the node, but not for its accounts server.
+    postgres.sql("ALTER ROLE small CONNECTION LIMIT 3")
+    first.wait_for("The accounts server keeps trying")
+    assert first.get("/accounts/keys").status_code == 502
+    postgres.sql("ALTER ROLE small CONNECTION LIMIT 22")
+    others = [serve(**settings) for _ in range(3)]
+    instances = [instance.ready() for instance in (first, *others)]
+    visitors = [Visitor(instance.port) for instance in instances * 6]
+    emails = [f"user{number}@a.test" for number in range(len(visitors))]
+    with ThreadPoolExecutor(len(visitors)) as threads:
+        list(threads.map(Visitor.sign_in, visitors, emails))
+    ((used,),) = postgres.sql("SELECT count(*) FROM pg_stat_activity WHERE usename = 'small'")
+    assert used <= 20
+    assert not any("no free connection" in instance.log for instance in others)
 
 
 def test_an_instance_with_another_secret_does_not_touch_the_accounts(

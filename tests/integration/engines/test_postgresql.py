@@ -6,7 +6,7 @@ import queue
 import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,12 +18,13 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
-from nuntwist.cluster.shared_log import postgresql
+from nuntwist.base import postgresql
 from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.errors import EngineUnavailable, StartError
 from nuntwist.interfaces import Engine, LogPage
 from nuntwist.testing.conformance.shared_log import SharedLogConformance
 from tests.support.inputs.certificates import Authority
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import wait_until
 from tests.support.servers.postgresql import PASSWORD, WAITING, Postgres, url_of
 
@@ -304,4 +305,51 @@ def test_the_engine_switches_from_a_hanging_server_to_the_promoted_standby(calle
         caller.cancel(hanging)
         assert caller.result(log.append(1, b"c"))
         assert caller.result(log.read(0, 10)) == LogPage(2, [(1, b"a"), (2, b"c")])
+        caller.until(lambda: 2 in notifications)
+
+
+def test_a_connection_is_kept_although_its_call_has_timed_out(
+    server: Postgres, caller: Caller
+) -> None:
+    proxy = caller.stack.enter_context(closing(FaultProxy(server.port)))
+    log = caller.open(f"{url_of(proxy.port)}?connect_timeout=60").checkpoints
+    before = proxy.accepted
+    proxy.switch("delays")
+    reading = log.read(1000, 1)
+    wait_until(lambda: proxy.accepted > before, "the connection attempt")
+    caller.cancel(reading)
+    proxy.switch("open")
+    assert caller.result(log.read(1000, 1)).entries == []
+    assert proxy.accepted == before + 1
+
+
+def test_only_the_first_connection_waits_for_a_silent_host(
+    server: Postgres, caller: Caller
+) -> None:
+    silent = caller.stack.enter_context(closing(FaultProxy(server.port)))
+    silent.switch("drops")
+    engine = caller.open(url_of(silent.port, server.port))
+    assert caller.result(engine.checkpoints.read(1000, 1)).entries == []
+    assert silent.accepted == 1
+
+
+def test_a_node_that_only_reads_leaves_an_old_primary_that_is_read_only(caller: Caller) -> None:
+    with Postgres() as primary, primary.add_standby() as standby:
+        url = url_of(primary.port, standby.port)
+        reader = caller.open(url).entries
+        notifications: list[int] = []
+        reader.follow(lambda number, _: notifications.append(number))
+        assert caller.result(caller.open(url).entries.append(0, b"a"))
+        caller.until(lambda: notifications)
+        primary.configure("default_transaction_read_only", "on")
+        standby.promote()
+        standby.configure("synchronous_standby_names", "")
+        assert caller.result(caller.open(url).entries.append(1, b"b"))
+
+        def has_new_entry() -> bool:
+            with suppress(EngineUnavailable):
+                return bool(caller.result(reader.read(1, 10)).entries)
+            return False
+
+        wait_until(has_new_entry, "the entry of the new primary")
         caller.until(lambda: 2 in notifications)

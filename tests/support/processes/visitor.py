@@ -59,10 +59,10 @@ class Visitor:
         body = f"{field}&csrfmiddlewaretoken={self.cookies['csrftoken']}"
         assert self.send("POST", path, body).status_code == 302
 
-    def sign_in(self) -> str:
+    def sign_in(self, email: str = "ann@example.com") -> str:
         """Sign in, and return the code."""
-        self.submit("/accounts/login/", "email=ann@example.com")
-        (code,) = re.findall(r"(?m)^([A-Z0-9-]{6,})\r$", Mail.last.pop("ann@example.com"))
+        self.submit("/accounts/login/", f"email={email}")
+        (code,) = re.findall(r"(?m)^([A-Z0-9-]{6,})\r$", Mail.last.pop(email))
         self.submit("/accounts/login/code/", f"code={code}")
         return str(code)
 

@@ -9,6 +9,7 @@ import pytest
 
 from nuntwist.accounts.config import AccountsStartError, PostgresLocation
 from nuntwist.accounts.postgresql import AccountsSchema, SessionLocks
+from nuntwist.base.postgresql import PostgresConnector
 
 
 def schema(name: str = "shop", url: str = "postgresql://user:hidden@host/db") -> AccountsSchema:
@@ -16,7 +17,7 @@ def schema(name: str = "shop", url: str = "postgresql://user:hidden@host/db") ->
 
 
 def connection(grants: bool) -> Mock:
-    result = Mock()
+    result = Mock(closed=False)
     result.execute.return_value.fetchall.return_value = [(grants,)]
     return result
 
@@ -29,11 +30,16 @@ def test_a_lock_is_released_only_on_the_connection_that_got_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     before, after = connection(grants=True), connection(grants=False)
-    monkeypatch.setattr(psycopg, "connect", Mock(side_effect=[before, after]))
+    monkeypatch.setattr(PostgresConnector, "connect", Mock(side_effect=[before, after]))
     locks = SessionLocks(schema())
+
+    def fail(*_: object) -> None:
+        before.closed = True
+        raise psycopg.OperationalError("PostgreSQL has restarted")
+
     with locks.hold("ann") as is_locked:
         assert is_locked
-        before.execute.side_effect = psycopg.OperationalError("PostgreSQL has restarted")
+        before.execute.side_effect = fail
         with locks.hold("bob") as is_locked:
             assert not is_locked
     assert (unlocks(before), unlocks(after)) == (1, 0)
@@ -44,7 +50,9 @@ def test_two_replica_sets_share_no_locks() -> None:
 
 
 def test_errors_name_the_variable_and_hide_the_password(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(psycopg, "connect", Mock(side_effect=psycopg.Error("hidden is wrong")))
+    monkeypatch.setattr(
+        PostgresConnector, "connect", Mock(side_effect=psycopg.Error("hidden is wrong"))
+    )
     with pytest.raises(AccountsStartError, match=r"ACCOUNTS_POSTGRES_URL: \*\*\* is wrong"):
         schema().exists()
     with pytest.raises(AccountsStartError, match="ACCOUNTS_POSTGRES_URL is not a valid") as caught:

@@ -30,13 +30,14 @@ class FakePostgres:
     is_restoring: bool = False
     is_locked: bool = False
     down_until: float = 0.0
+    error: str = f"no entry with {PASSWORD}"
     now: float = 0.0
     steps: list[str] = field(default_factory=list)
 
-    def connect(self, parameters: object) -> Mock:
+    def connect(self) -> Mock:
         if self.now < self.down_until:
-            raise psycopg.OperationalError(f"no entry with {PASSWORD}")
-        return Mock(execute=self._execute)
+            raise psycopg.OperationalError(self.error)
+        return MagicMock(execute=self._execute)
 
     def sleep(self, seconds: float) -> None:
         self.now += seconds
@@ -62,7 +63,7 @@ def postgres(monkeypatch: pytest.MonkeyPatch) -> FakePostgres:
     fake = FakePostgres()
     monkeypatch.setenv("NUN_OPLOG", f"postgresql://shop:{PASSWORD}@engine/shop")
     monkeypatch.setenv("NUN_SET_NAME", "shop")
-    monkeypatch.setattr("nuntwist.base.postgresql.connect", fake.connect)
+    monkeypatch.setattr("nuntwist.base.postgresql.PostgresConnector.connect", fake.connect)
     clock = Mock(monotonic=lambda: fake.now, sleep=fake.sleep)
     monkeypatch.setattr(stored_set, "time", clock)
     monkeypatch.setattr(instance, "time", clock)
@@ -110,6 +111,15 @@ def test_only_the_first_start_gives_up_on_postgresql(
     instance._wait_for_postgres(is_first=False)
     assert postgres.now == 3600
     assert capfd.readouterr().err.count("keeps trying") == 2
+
+
+def test_an_instance_waits_for_a_free_connection_and_says_so(
+    postgres: FakePostgres, capfd: pytest.CaptureFixture[str]
+) -> None:
+    postgres.down_until = 3600
+    postgres.error = "FATAL: sorry, too many clients already"
+    instance._wait_for_postgres(is_first=True)
+    assert capfd.readouterr().err.count("it has no free connection") == 1
 
 
 def test_an_instance_waits_for_a_restore_without_a_limit(
