@@ -7,26 +7,23 @@ import re
 import shutil
 import subprocess
 import sys
-import threading
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
-from socketserver import BaseRequestHandler, UDPServer
-from typing import Any, ClassVar
+from typing import Any
 
 import pytest
 import yaml
-from twisted.names import dns
 
 from nuntwist.client import connect
 from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.browsers.domain import Mail, caddy, served
+from tests.support.browsers.domain import Mail, served
 from tests.support.processes.harness import ROOT, clean_environment, wait_until
 from tests.support.processes.instances import Served, nun_db
 from tests.support.processes.ports import free_ports
 from tests.support.processes.visitor import PHOTO_RULE
+from tests.support.servers.load_balancer import load_balancer
 from tests.support.servers.postgresql import PASSWORD, Postgres
 from tests.support.servers.s3 import BUCKET, KEY_ID, SECRET, WEED, Seaweed
 
@@ -62,35 +59,6 @@ KEEP_CALLING = """() => {
   })();
   db.watch("counts/release", (release) => (window.release = release));
 }"""
-
-
-class DockerDns(BaseRequestHandler):
-    """Resolves every name to the addresses of the running instances."""
-
-    instances: ClassVar[list[Served]] = []
-
-    def handle(self) -> None:
-        data, connection = self.request
-        message = dns.Message()
-        message.fromStr(data)
-        (query,) = message.queries
-        hosts = [instance.host for instance in self.instances if instance.process.poll() is None]
-        message.answer = message.auth = message.recAv = 1
-        message.additional = []
-        if query.type == dns.A:
-            name = query.name.name
-            message.answers = [dns.RRHeader(name, payload=dns.Record_A(host)) for host in hosts]
-        connection.sendto(message.toStr(), self.client_address)
-
-
-@contextmanager
-def docker_dns() -> Iterator[int]:
-    with UDPServer(("127.0.0.1", 0), DockerDns) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield server.server_address[1]
-        finally:
-            server.shutdown()
 
 
 def release(directory: Path, number: int) -> Path:
@@ -142,7 +110,10 @@ def test_a_page_outlives_its_primary_all_instances_and_a_restart_of_postgresql(
             "NUN_CLUSTER_SECRET": "the-secret-of-the-instances",
             "ACCOUNTS_MAIL": f"smtp://{stack.enter_context(served(Mail))}",
         }
-        instances = DockerDns.instances = []
+        instances: list[Served] = []
+
+        def running_hosts() -> list[str]:
+            return [instance.host for instance in instances if instance.process.poll() is None]
 
         def start(app: Path) -> Served:
             host = next(hosts)
@@ -160,12 +131,7 @@ def test_a_page_outlives_its_primary_all_instances_and_a_restart_of_postgresql(
             return subprocess.check_output(command, cwd=app, env=environment, text=True)
 
         old = [start(app) for app in [release(tmp_path, 1)] * services["app"]["deploy"]["replicas"]]
-        resolver = f"dynamic a app.test. {app_port} {{\nresolvers 127.0.0.1:"
-        resolver += str(stack.enter_context(docker_dns()))
-        caddyfile = (DEPLOY / "Caddyfile").read_text().replace("dynamic a app 3013 {", resolver)
-        caddyfile = caddyfile.replace("\tservers {", "auto_https disable_redirects\nservers {")
-        (tmp_path / "written").write_text(caddyfile)
-        stack.enter_context(caddy(tmp_path, https_port, tmp_path / "written", DOMAIN=domain))
+        stack.enter_context(load_balancer(tmp_path, https_port, running_hosts, app_port))
         for instance in old:
             instance.ready()
 
