@@ -404,6 +404,23 @@ class ISharedLog(Interface):
         them."""
 
 
+class ILossMarker(Interface):
+    """Records in an engine that the engine has lost committed entries of a replica set.
+
+    Losses are numbered from 1. The marker is *set* while the latest one is not accepted by an
+    operator, and the main log then rejects every append.
+    """
+
+    is_set = Attribute("Whether the marker was set at the latest read of the main log.")
+    accepted = Attribute("The number of the latest accepted loss; 0 if there is none.")
+
+    def store(number: int) -> Deferred[None]:
+        """Record a loss, unless this one or a later one is recorded already.
+
+        :return: fires with None, or fails as the calls of :class:`ISharedLog` do.
+        """
+
+
 MAX_ENTRY: Final = (512 << 10) + 4096
 
 
@@ -416,6 +433,8 @@ class Engine:
     :ivar close: closes the connection; it blocks for a few seconds at most.
     :ivar description: names the engine for the operator, without credentials.
     :ivar warnings: sentences that the node logs when it starts.
+    :ivar loss_marker: keeps new nodes from serving a log that has lost entries; None if the engine
+        has no such marker.
     """
 
     entries: ISharedLog
@@ -423,6 +442,7 @@ class Engine:
     close: Callable[[], None]
     description: str
     warnings: Sequence[str] = ()
+    loss_marker: ILossMarker | None = None
 
 
 class ISharedLogKind(Interface):

@@ -80,8 +80,8 @@ class AccountsSchema:
 
     def report_waiting(self, error: psycopg.Error) -> None:
         """Log why a connection could not be opened."""
-        reason = self.connector.explain(error).rstrip(".")
-        _logger.warning("The accounts server waits for a connection to PostgreSQL: %s.", reason)
+        reason = self.connector.explain(error)
+        _logger.warning("The accounts server waits for a connection to PostgreSQL: %s", reason)
 
     def describe(self, error: BaseException) -> str:
         """Return the sentence for an error of psycopg, or for one that Django has wrapped."""

@@ -17,6 +17,7 @@ _UNUSED: Final = {
     "serve": OF_A_NODE,
     "types": OF_A_NODE,
     "pack": OF_A_NODE,
+    "accept-loss": OF_A_NODE,
     "domain": OF_A_NODE,
     "accounts backup": (*OF_A_NODE, "app"),
     "accounts import": (*OF_A_NODE, "app"),

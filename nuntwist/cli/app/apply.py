@@ -22,6 +22,7 @@ from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, printable, remark, say
 from nuntwist.cli.python_client import admin, client_errors, sentence
 from nuntwist.cli.rule_lines import check_rules
+from nuntwist.cluster.shared_log.losses import REMEDY
 from nuntwist.server.app_folder import RULES_FILE
 
 
@@ -82,6 +83,8 @@ def _is_first_deployment(node: RemoteNode) -> bool:
     from nuntwist.cli.serve.stored_set import StoredSet
 
     with StoredSet.from_environment() as stored:
+        if stored.has_lost_writes():
+            raise CliError(f"PostgreSQL has lost acknowledged writes of {stored}. {REMEDY}.")
         if stored.is_restoring():
             raise CliError(f"The restore into {stored} is unfinished: repeat nun-db restore-app.")
         if stored.has_data():

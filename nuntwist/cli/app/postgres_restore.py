@@ -30,6 +30,9 @@ from nuntwist.errors import NodeError
 from nuntwist.server.children.record import FILE_NAME, ChildrenRecord, read_record, write_record
 from nuntwist.storage.data_directory import DiskFiles
 
+_USE_OTHER_NAME: Final = (
+    "Restore under an unused NUN_SET_NAME, and then give the instances that name."
+)
 _UNFINISHED: Final = "No instance serves this replica set until you have repeated the command."
 
 
@@ -80,15 +83,14 @@ def _accounts_location() -> PostgresLocation:
 
 def _reserve(stored_set: StoredSet, location: PostgresLocation | None) -> None:
     """Mark an unused replica set as being restored, or take over an unfinished restore."""
+    if stored_set.has_lost_writes():
+        raise CliError(f"PostgreSQL has lost writes of {stored_set}. {_USE_OTHER_NAME}")
     if not stored_set.lock_for_restore():
         raise CliError(f"An instance or another restore is using {stored_set}.")
     if stored_set.is_restoring():
         return
     if stored_set.has_data() or (location is not None and store.schema_at(location).exists()):
-        raise CliError(
-            f"There is data in {stored_set} already. Restore under an unused NUN_SET_NAME, and then"
-            " give the instances that name."
-        )
+        raise CliError(f"There is data in {stored_set} already. {_USE_OTHER_NAME}")
     stored_set.begin_restore()
 
 

@@ -11,5 +11,6 @@ An *instance* is one of several such servers that keep their data in PostgreSQL 
 
 - ``instance_settings`` refuses the settings with which data would land on a local disk.
 - ``instance`` is its node; ``peer_port`` is where the other instances reach it.
-- ``stored_set`` reads from PostgreSQL whether the replica set has data, or an unfinished restore.
+- ``stored_set`` reads from PostgreSQL whether the replica set has data, an unfinished restore,
+  or a loss of writes. ``lost_writes`` empties the data directory once such a loss is accepted.
 """

@@ -28,6 +28,7 @@ from nuntwist.base.lifecycle import Timer
 from nuntwist.base.postgresql import lacks_connections
 from nuntwist.cli.output import remark
 from nuntwist.cli.rule_lines import check_rules
+from nuntwist.cli.serve.lost_writes import record_accepted_losses, set_aside_lost_writes
 from nuntwist.cli.serve.peer_port import external_address, open_peer_port
 from nuntwist.cli.serve.served_node import ServedNode
 from nuntwist.cli.serve.stored_set import StoredSet
@@ -37,6 +38,8 @@ from nuntwist.errors import CommandError, PostgresUnavailable, StartError
 from nuntwist.interfaces import Engine
 from nuntwist.server.app_folder import RULES_FILE
 from nuntwist.server.deployment import create_database
+from nuntwist.server.notify import notify_parent
+from nuntwist.storage.data_directory import UNUSABLE
 
 POSTGRES_SECONDS: Final = 15.0
 """How long the first start waits for PostgreSQL. A later one knows that its URL is right."""
@@ -70,22 +73,32 @@ class Instance(ServedNode):
         if not self._stored_set.has_data():
             # Refuse these rules now. After a claim, the release command would need an instance.
             check_rules(RULES_FILE, self._rules_text)
+        self._accepted_losses = self._stored_set.accepted_losses()
         self._has_database: Deferred[None] = Deferred()
         self._start_timer = Timer(self._clock, START_CHECK_SECONDS, self._continue_start)
         self._first_rules_index = 0
         self._checks_without_primary = 0
         self._has_warned_of_app_data = False
 
+    def _open(self) -> None:
+        try:
+            set_aside_lost_writes(self.config, self._accepted_losses)
+            super()._open()
+            record_accepted_losses(self.config, self._accepted_losses)
+        except OSError as error:
+            raise StartError(UNUSABLE.format(self.config.dbs_dir, error.strerror)) from None
+
     def _open_engine(self) -> Engine:
         # The URL has just worked, so PostgreSQL is failing over, or has no free connection.
         reported = None
         while True:
             try:
-                return super()._open_engine()
+                self._engine = super()._open_engine()
+                return self._engine
             except PostgresUnavailable as error:
                 if str(error) != reported:
                     reported = str(error)
-                    remark(f"{error} This instance keeps trying.")
+                    self._logger.warn("{error} This instance keeps trying.", error=reported)
             # Instances that keep a connection while they wait could block each other for ever.
             self._stored_set.close()
             time.sleep(RETRY_SECONDS * random.uniform(0.5, 1.5))
@@ -110,6 +123,14 @@ class Instance(ServedNode):
         self._add(self._start_timer)
         self._add(Timer(self._clock, CHECK_SECONDS, self._warn_of_unreachable_primary))
         self._add(Timer(self._clock, CHECK_SECONDS, self._warn_of_app_data))
+        self._add(Timer(self._clock, CHECK_SECONDS, self._restart_after_accepted_loss))
+
+    def _restart_after_accepted_loss(self) -> None:
+        marker = self._engine.loss_marker
+        if marker is not None and marker.accepted > self._accepted_losses and not self._stopping:
+            # The restart loop starts a node again only if it has had this notification.
+            notify_parent(self._ports.http_addresses)
+            self._stop_reactor("an accepted loss")
 
     def _may_start_accounts(self) -> bool:
         # An instance with another cluster secret, or on a PostgreSQL that has lost its data, must
@@ -122,7 +143,8 @@ class Instance(ServedNode):
 
     def _why_not_ready(self) -> str | None:
         if not self._has_database.called:
-            return self.node.replica_set.not_serving() or "the database has no rules yet"
+            obstacle = self.node.replica_set.obstacle()
+            return "the database has no rules yet" if obstacle is None else obstacle.reason
         if self._accounts is not None and not self._accounts.is_ready:
             return "the accounts server is not running"
         return super()._why_not_ready()

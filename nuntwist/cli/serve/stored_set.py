@@ -1,8 +1,11 @@
-"""What PostgreSQL knows of a replica set: whether it has data, and an unfinished restore.
+"""What PostgreSQL knows of a replica set: whether it has data, an unfinished restore, or a loss.
 
 A row in ``nuntwist_restores`` marks a restore from its first change until its last, and no instance
 starts meanwhile. An advisory lock excludes a restore and a start that begin together: the restore
 holds it exclusively, and each instance holds it shared until the log shows that the set is in use.
+
+A row in ``nuntwist_losses`` marks a loss of acknowledged writes, until an operator accepts it
+(:mod:`nuntwist.cluster.shared_log.losses`). Unlike the other marker, it never permits a restore.
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ class StoredSet:
 
     def __init__(self, url: str, name: str) -> None:
         self._name = name
+        self._log = f"{name}/entries"
         self._lock = postgresql.lock_number("restore", name)
         try:
             self._connector = postgresql.PostgresConnector(url, "NUN_OPLOG")
@@ -77,12 +81,27 @@ class StoredSet:
     def has_data(self) -> bool:
         """Whether a node has ever appended to the log."""
         query = "SELECT 1 FROM nuntwist_heads WHERE log = %s AND last > 0"
-        return self._has_table("nuntwist_heads") and bool(self._run(query, f"{self._name}/entries"))
+        return self._has_table("nuntwist_heads") and bool(self._run(query, self._log))
 
     def is_restoring(self) -> bool:
         """Whether a restore has begun, and has not been completed."""
         query = "SELECT 1 FROM nuntwist_restores WHERE set_name = %s"
         return self._has_table("nuntwist_restores") and bool(self._run(query, self._name))
+
+    def has_lost_writes(self) -> bool:
+        """Whether a node has reported a loss that no operator has accepted."""
+        query = "SELECT 1 FROM nuntwist_losses WHERE log = %s AND reported > accepted"
+        return self._has_table("nuntwist_losses") and bool(self._run(query, self._log))
+
+    def accepted_losses(self) -> int:
+        """Return the number of the latest accepted loss; 0 if there is none."""
+        query = "SELECT accepted FROM nuntwist_losses WHERE log = %s"
+        rows = self._run(query, self._log) if self._has_table("nuntwist_losses") else []
+        return int(rows[0][0]) if rows else 0
+
+    def accept_loss(self) -> None:
+        """Let the nodes serve the log as it is now."""
+        self._run("UPDATE nuntwist_losses SET accepted = reported WHERE log = %s", self._log)
 
     def lock_for_start(self) -> bool:
         """Keep a restore from beginning; return False if one is running or unfinished."""

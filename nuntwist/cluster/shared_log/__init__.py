@@ -28,6 +28,7 @@ Invariants:
 8. The main log is never trimmed beyond a complete checkpoint of a committed state.
 9. A node installs a checkpoint only while it serves no client.
 10. A node neither follows nor claims if the newest entry was written with another cluster secret.
+11. No node leads while a marker in the engine says that it has lost committed entries.
 
 Read the modules in this order:
 
@@ -37,6 +38,7 @@ Read the modules in this order:
 - ``standings``: the status messages between nodes.
 - ``catch_up`` and ``checkpoints``: bring a lagging follower up to date.
 - ``partitions``: chooses the primary when nodes reach the engine but not each other.
+- ``losses``: keeps new nodes from serving a log that has lost entries.
 - ``secret``, ``engine_health`` and ``status``: keep foreign nodes out, and inform operators.
 - ``kinds``: opens the engine for a URL, with ``nats``, ``postgresql`` or a plugin.
 """

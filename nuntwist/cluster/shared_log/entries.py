@@ -35,6 +35,10 @@ class Contradiction(NodeError):
     """The log in NATS or PostgreSQL differs from what this node knows to be committed."""
 
 
+class Shortfall(EngineUnavailable):
+    """The log in NATS or PostgreSQL ends before an entry that this node knows to be committed."""
+
+
 class Claimant(Struct, frozen=True, array_like=True):
     """A process that has claimed to be primary.
 
@@ -106,7 +110,7 @@ class TimedLog:
         self._clock = clock
 
     def _timed(self, call: Deferred[_Kind]) -> Deferred[_Kind]:
-        return call.addTimeout(CALL_SECONDS, self._clock).addErrback(_too_late)
+        return timed(call, self._clock)
 
     def read(self, after: int, limit: int) -> Deferred[LogPage]:
         """Read up to ``limit`` entries after number ``after``, with a timeout; see
@@ -149,6 +153,11 @@ class TimedLog:
         if not result.entries:
             raise EngineUnavailable(f"it does not return its entry {number}")
         return result.entries[0]
+
+
+def timed(call: Deferred[_Kind], clock: IClock) -> Deferred[_Kind]:
+    """Make a call to the engine fail with EngineUnavailable if it takes too long."""
+    return call.addTimeout(CALL_SECONDS, clock).addErrback(_too_late)
 
 
 def _too_late(failure: Failure) -> Failure:

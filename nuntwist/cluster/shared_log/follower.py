@@ -20,6 +20,7 @@ from nuntwist.cluster.shared_log.entries import (
     Claimant,
     Contradiction,
     EngineEntry,
+    Shortfall,
     TimedLog,
     checksum_of,
     decode,
@@ -196,8 +197,8 @@ class Follower:
         self.known = result.last
         return is_there
 
-    def _shortfall(self, last: int) -> EngineUnavailable:
-        return EngineUnavailable(
+    def _shortfall(self, last: int) -> Shortfall:
+        return Shortfall(
             f"it ends at entry {last}, but this node has seen more. If it was rolled back or"
             " emptied, see docs/operations/engine-runbooks.md; this node keeps its data and"
             " does not lead"

@@ -39,8 +39,15 @@ from nuntwist.cluster.shared_log.appender import Appender
 from nuntwist.cluster.shared_log.catch_up import FollowerCatchUp
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS, EngineHealth
-from nuntwist.cluster.shared_log.entries import Claimant, Contradiction, TimedLog, encode
+from nuntwist.cluster.shared_log.entries import (
+    Claimant,
+    Contradiction,
+    Shortfall,
+    TimedLog,
+    encode,
+)
 from nuntwist.cluster.shared_log.follower import POLL_SECONDS, Follower
+from nuntwist.cluster.shared_log.losses import LOST, Losses
 from nuntwist.cluster.shared_log.partitions import SILENT_TIMEOUTS, Heartbeats, Takeover
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
 from nuntwist.cluster.shared_log.standings import Standing, Standings
@@ -70,6 +77,11 @@ PAUSE_SECONDS: Final = 1.0
 """If the periodic timer fires this many seconds late, the process is assumed to have been suspended
 or blocked."""
 TRANSITIONS: Final = 100
+OTHER_LOG: Final = (
+    "the log in the engine is not the one of this node ({}). See docs/operations/engine-runbooks.md"
+    " to keep this data; to discard it, stop the node, move its data directory away and start it"
+    " again"
+)
 _logger = Logger()
 
 
@@ -82,6 +94,7 @@ class SharedLogMember:
         is set only while the primary is connected and reports that it leads.
     :ivar appender: None unless this node is the primary.
     :ivar engine_health: whether the engine is available and accepts writes.
+    :ivar losses: whether the engine is known to have lost acknowledged writes.
     :ivar expelled: fires with a message for the operator if the replica set has another cluster
         secret.
     :ivar transitions: the last changes of role, for ``debug elections``.
@@ -123,6 +136,7 @@ class SharedLogMember:
         self.standings = Standings(peers, parts.replica.journal)
         peers.handlers[Standing] = self._standing_received
         self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
+        self.losses = Losses(engine.loss_marker, clock)
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
         self.running = False
         self._is_stopping = False
@@ -262,7 +276,7 @@ class SharedLogMember:
         return self._disk_trouble
 
     def log_obstacle(self) -> Obstacle | None:
-        return self.engine_health.obstacle()
+        return self.losses.obstacle() or self.engine_health.obstacle()
 
     def _in_sync_changed(self) -> None:
         self.services.in_sync_changed()
@@ -274,7 +288,7 @@ class SharedLogMember:
             pause = 0.0
             began = self._clock.seconds()
             try:
-                await self._step()
+                await self._step_or_mark_loss()
                 self._engine_responds()
             except EngineRefuses as error:
                 self.engine_health.refuses(str(error), self.follower.number)
@@ -289,12 +303,7 @@ class SharedLogMember:
                 self._leave("the replica set has another secret")
                 self.expelled.callback(str(error))
             except Contradiction as error:
-                self._leave(
-                    f"the log in the engine is not the one of this node ({error}). See"
-                    " docs/operations/engine-runbooks.md to keep this data; to discard it,"
-                    " stop the node,"
-                    " move its data directory away and start it again"
-                )
+                self._leave(str(self.losses.obstacle() or OTHER_LOG.format(error)))
             except (StorageUnavailable, OSError) as error:
                 # The reason is sent to clients, so it must not contain a file path.
                 self._disk_fails(getattr(error, "strerror", None) or str(error))
@@ -305,6 +314,14 @@ class SharedLogMember:
             elif self.running and not self._has_work():
                 self._sleep = Deferred()
                 await self._sleep
+
+    async def _step_or_mark_loss(self) -> None:
+        try:
+            await self._step()
+        except (Shortfall, Contradiction):
+            # If this fails, the next step finds the loss again.
+            await self.losses.log_disagrees()
+            raise
 
     async def _step(self) -> None:
         appender = self.appender
@@ -346,6 +363,10 @@ class SharedLogMember:
         self._is_failure_excused = False
         if self.follower.is_at_end:
             self._catch_up.at_end_at = self._clock.seconds()
+            self.losses.log_agrees()
+            if self.losses.is_marked:
+                # Refuse reads too, because they would deny acknowledged writes.
+                self.services.staleness.start()
         self.engine_health.responds(self.follower.number)
 
     def _engine_fails(self, why: str, began: float) -> None:
@@ -385,7 +406,8 @@ class SharedLogMember:
     @property
     def _may_lead(self) -> bool:
         is_able = self.follower.lacks is None and self.replica.journal.oplog.refusal is None
-        return self.running and is_able and not (self.is_reader or self._is_stopping)
+        is_barred = self.is_reader or self._is_stopping or self.losses.is_marked
+        return self.running and is_able and not is_barred
 
     def _is_own(self, claimant: Claimant) -> bool:
         """Whether the primary named in an entry of the shared log is this node, in this process or
@@ -561,7 +583,11 @@ class SharedLogMember:
             return
         newest = self.follower.newest
         self._update_primary()
-        if self.appender is None:
+        if self.losses.is_marked:
+            self._end_epoch(LOST)
+            self.peers.set_in_sync_with(None)
+            self.services.staleness.cut_off()
+        elif self.appender is None:
             self._observe_primary()
             self._catch_up.update_in_sync(self.standings.of_primary)
         is_other = newest is not None and not self._is_own(newest.claimant)

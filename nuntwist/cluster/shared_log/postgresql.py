@@ -1,4 +1,4 @@
-"""Stores shared logs in two tables of PostgreSQL. psycopg blocks, so it runs in threads.
+"""Stores shared logs in tables of PostgreSQL. psycopg blocks, so it runs in threads.
 
 Each log has a head row. An append is one statement that compares and updates the column ``last``
 and inserts the entry. The primary key of the entries alone would not stop a deposed primary,
@@ -13,6 +13,9 @@ between, a reader commits a write of its own: a standby that has it also has eve
 
 Cancelling a call only closes its connection. In the server the commit continues to wait and keeps
 the head row locked, so later appends fail until the standby is back.
+
+The table ``nuntwist_losses`` holds the marker of :mod:`nuntwist.cluster.shared_log.losses`. Each
+append checks it, and each read returns it, in the same statement.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ import threading
 import time
 from collections.abc import Callable, Generator
 from contextlib import closing
+from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeVar
 from uuid import uuid4
@@ -40,7 +44,7 @@ from nuntwist.base.postgresql import (
     lacks_connections,
 )
 from nuntwist.errors import EngineRefuses, EngineUnavailable, PostgresUnavailable, StartError
-from nuntwist.interfaces import Engine, ISharedLog, ISharedLogKind, LogPage
+from nuntwist.interfaces import Engine, ILossMarker, ISharedLog, ISharedLogKind, LogPage
 
 _T = TypeVar("_T")
 _Call = tuple[Callable[[], Any], Deferred[Any]]
@@ -59,6 +63,7 @@ ASYNCHRONOUS: Final = (
     "{engine} has only an asynchronous standby, which may lack acknowledged writes. Do not promote"
     " it for this replica set; name it in synchronous_standby_names first."
 )
+NEW_SERVER: Final = "PostgreSQL has restarted or failed over"
 _logger = Logger()
 _REFUSALS: Final = ("25006", "42501", "53100", "54", "23", "P0")
 """The SQLSTATE prefixes with which a working server refuses an append: it is read-only, the role
@@ -80,7 +85,7 @@ SELECT current_setting('fsync'), current_setting('full_page_writes'),
         WHERE a.datid IS NULL AND r.application_name NOT IN ('pg_basebackup', 'pg_receivewal')),
     ARRAY (SELECT relname::text FROM pg_class WHERE relpersistence <> 'p'
         AND oid IN (to_regclass('nuntwist_heads'), to_regclass('nuntwist_entries'))),
-    to_regclass('nuntwist_heads') IS NOT NULL
+    to_regclass('nuntwist_heads') IS NOT NULL AND to_regclass('nuntwist_losses') IS NOT NULL
 """
 # The lock is needed because CREATE TABLE IF NOT EXISTS fails when two sessions run it at once.
 _CREATE: Final = """
@@ -88,7 +93,9 @@ SELECT pg_advisory_xact_lock(hashtext('nuntwist'));
 CREATE TABLE IF NOT EXISTS nuntwist_heads (
     log text PRIMARY KEY, last bigint NOT NULL DEFAULT 0, confirmed bigint NOT NULL DEFAULT 0);
 CREATE TABLE IF NOT EXISTS nuntwist_entries (
-    log text, number bigint, data bytea NOT NULL, PRIMARY KEY (log, number))
+    log text, number bigint, data bytea NOT NULL, PRIMARY KEY (log, number));
+CREATE TABLE IF NOT EXISTS nuntwist_losses (
+    log text PRIMARY KEY, reported integer NOT NULL, accepted integer NOT NULL DEFAULT 0)
 """
 _ADD_HEAD: Final = """
 INSERT INTO nuntwist_heads (log) SELECT %(log)s
@@ -96,7 +103,9 @@ WHERE NOT EXISTS (SELECT FROM nuntwist_heads WHERE log = %(log)s) ON CONFLICT DO
 """
 _APPEND: Final = """
 WITH head AS (UPDATE nuntwist_heads SET last = last + 1
-    WHERE log = %(log)s AND last = %(after)s::bigint RETURNING log, last)
+    WHERE log = %(log)s AND last = %(after)s::bigint
+        AND NOT EXISTS (SELECT FROM nuntwist_losses WHERE log = %(log)s AND reported > accepted)
+    RETURNING log, last)
 INSERT INTO nuntwist_entries SELECT log, last, %(data)b FROM head RETURNING number
 """
 # Marks an entry as committed, and notifies the other nodes. This statement itself commits
@@ -108,14 +117,23 @@ WHERE log = %(log)s AND confirmed < %(number)s::bigint
 RETURNING set_config('synchronous_commit', 'off', true), pg_notify(%(channel)s, confirmed::text)
 """
 _REWRITE_HEAD: Final = "UPDATE nuntwist_heads SET last = last WHERE log = %(log)s RETURNING last"
-_CONFIRMED: Final = "SELECT confirmed FROM nuntwist_heads WHERE log = %(log)s"
+_CONFIRMED: Final = """
+SELECT confirmed, coalesce(accepted, 0)
+FROM nuntwist_heads LEFT JOIN nuntwist_losses USING (log) WHERE log = %(log)s
+"""
 _READ: Final = f"""
-SELECT last, confirmed, number, data FROM nuntwist_heads head LEFT JOIN LATERAL (
+SELECT last, confirmed, (reported > accepted) IS TRUE, coalesce(accepted, 0), number, data
+FROM nuntwist_heads head LEFT JOIN nuntwist_losses USING (log) LEFT JOIN LATERAL (
     SELECT number, data, sum(length(data)) OVER (ORDER BY number) - length(data) AS before
     FROM nuntwist_entries
     WHERE log = head.log AND number > %(after)s::bigint AND number <= head.confirmed
     ORDER BY number LIMIT %(limit)s::bigint
 ) batch ON before < {READ_BYTES} WHERE log = %(log)s ORDER BY number
+"""
+_STORE_LOSS: Final = """
+INSERT INTO nuntwist_losses AS stored (log, reported) VALUES (%(log)s, %(number)s::integer)
+ON CONFLICT (log) DO UPDATE SET reported = greatest(stored.reported, excluded.reported)
+RETURNING reported > accepted
 """
 _TRIM: Final = "DELETE FROM nuntwist_entries WHERE log = %(log)s AND number < %(before)s::bigint"
 
@@ -210,8 +228,11 @@ class _Connection:
             raise EngineUnavailable("a commit was cancelled while it waited for the standby")
         return cursor.fetchall() if cursor.rownumber is not None else []
 
-    def listen(self) -> Generator[int]:
-        """Yield the numbers of confirmed entries until the connection fails."""
+    def listen(self, marker: _LossMarker) -> Generator[int]:
+        """Yield the numbers of confirmed entries until the connection fails.
+
+        :param marker: is told of an accepted loss, because the node may have stopped reading.
+        """
         connection = self.connect()
         with connection.limited():
             connection.execute(f"LISTEN {self._channel}")
@@ -219,7 +240,10 @@ class _Connection:
             self._connector.check(connection)
             with connection.limited():
                 rows = self.run(_CONFIRMED)
-            yield from (number for (number,) in rows if number)
+            for confirmed, accepted in rows:
+                marker.accepted = accepted
+                if confirmed:
+                    yield confirmed
             with closing(connection.notifies(timeout=PROBE_SECONDS)) as notifications:
                 for notification in notifications:
                     yield int(notification.payload)
@@ -239,6 +263,19 @@ class _Connection:
         if isinstance(error, DuplicatePreparedStatement | InvalidSqlStatementName):
             return SHARED_SESSIONS
         return self._connector.explain(error)
+
+
+@implementer(ILossMarker)
+@dataclass
+class _LossMarker:
+    """What a log has last read from ``nuntwist_losses``."""
+
+    log: PostgresLog
+    is_set: bool = False
+    accepted: int = 0
+
+    def store(self, number: int) -> Deferred[None]:
+        return self.log.store_loss(number)
 
 
 @implementer(ISharedLog)
@@ -265,6 +302,8 @@ class PostgresLog:
         self._followers: list[Callable[[int, bytes | None], None]] = []
         self._closed = threading.Event()
         self._is_executing = False  # Whether the statements of a call are running.
+        self._server: object = None  # The server that has run the previous call.
+        self.loss_marker = _LossMarker(self)
         self._at_start(self._connection.connect)
         self.has_standby = self._connection.has_standby
         self.has_asynchronous_standby = self._connection.has_asynchronous_standby
@@ -306,8 +345,10 @@ class PostgresLog:
         run = self._connection.run
         awaited = 0
         while rows := run(_READ, after=after, limit=limit):
-            last, confirmed = rows[0][:2]
-            entries = [(number, data) for _, _, number, data in rows if number is not None]
+            last, confirmed, is_marked, accepted = rows[0][:4]
+            self.loss_marker.is_set = is_marked
+            self.loss_marker.accepted = accepted
+            entries = [(number, data) for *_, number, data in rows if number is not None]
             if entries or confirmed >= (awaited or last):
                 return LogPage(confirmed, entries)
             if awaited:
@@ -323,6 +364,14 @@ class PostgresLog:
             self._connection.run(_TRIM, before=before)
 
         return self._call(trim)
+
+    def store_loss(self, number: int) -> Deferred[None]:
+        """See :meth:`ILossMarker.store`."""
+
+        def store() -> None:
+            ((self.loss_marker.is_set,),) = self._connection.run(_STORE_LOSS, number=number)
+
+        return self._call(store)
 
     def follow(self, tell: Callable[[int, bytes | None], None]) -> None:
         self._followers.append(tell)
@@ -365,16 +414,7 @@ class PostgresLog:
             if result.called:
                 continue
             try:
-                self._is_executing = False
-                if not self._closed.is_set():
-                    connection.connect()
-                    self._note_standby(connection.has_asynchronous_standby)
-                if self._closed.is_set():
-                    raise EngineUnavailable("the connection is closed")
-                if result.called:
-                    continue
-                self._is_executing = True
-                outcome = function()
+                outcome = self._execute(function, result)
             except EngineRefuses as refusal:
                 # Keep the connection: it still serves reads, and a new one could not be set up on a
                 # read-only server. The listener interrupts it once another server accepts writes.
@@ -392,6 +432,24 @@ class PostgresLog:
                     connection.close()
         connection.close()
 
+    def _execute(self, function: Callable[[], Any], result: Deferred[Any]) -> object:
+        """Connect and run a call. Raise an error only if the connection must be closed."""
+        self._is_executing = False
+        previous_server = self._server
+        if not self._closed.is_set():
+            self._server = self._connection.connect().server
+            self._note_standby(self._connection.has_asynchronous_standby)
+        if self._closed.is_set():
+            raise EngineUnavailable("the connection is closed")
+        if result.called:
+            # The call has timed out while connecting, and the next one needs this connection.
+            return None
+        if self._followers and previous_server not in (None, self._server):
+            # Only after a failed call does a node verify that the log is still its own.
+            return EngineUnavailable(NEW_SERVER)
+        self._is_executing = True
+        return function()
+
     def _note_standby(self, is_asynchronous: bool) -> None:
         if is_asynchronous and not self.has_asynchronous_standby:
             self._reactor.callFromThread(self._warn)
@@ -401,7 +459,8 @@ class PostgresLog:
         has_warned = False
         while not self._closed.is_set():
             try:
-                with closing(self._listener), closing(self._listener.listen()) as numbers:
+                numbers = self._listener.listen(self.loss_marker)
+                with closing(self._listener), closing(numbers):
                     for number in numbers:
                         if self._closed.is_set():
                             return
@@ -477,7 +536,7 @@ class PostgresKind:
         if logs[0].has_asynchronous_standby:
             warning = ASYNCHRONOUS.format(engine=description)
         warnings = [] if logs[0].has_standby else [warning]
-        return Engine(logs[0], logs[1], close, description, warnings)
+        return Engine(logs[0], logs[1], close, description, warnings, logs[0].loss_marker)
 
 
 KIND: Final = PostgresKind()

@@ -41,8 +41,8 @@ class SharedLogStatus(SetStatus):
         return self.member.appender is not None
 
     def _engine_trouble(self) -> str | None:
-        away = self.member.engine_health.away
-        return None if away is None else str(away)
+        obstacle = self.member.losses.obstacle() or self.member.engine_health.away
+        return None if obstacle is None else str(obstacle)
 
     def _other(self, node: int, standing: Standing) -> ReplicaView:
         peers = self.member.peers

@@ -8,15 +8,18 @@ import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
+import httpx
 import pytest
 
 from nuntwist.client import Invalid
+from nuntwist.cluster.shared_log.losses import LOST
 from tests.support.browsers.domain import Mail, served
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
-from tests.support.processes.instances import NUN_DB, Served, nun_db
+from tests.support.processes.instances import NUN_DB, START_LIMIT, Served, nun_db
 from tests.support.processes.ports import free_ports
 from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
 from tests.support.servers.postgresql import PASSWORD, Postgres
@@ -149,6 +152,54 @@ def test_four_instances_fit_into_22_connections_and_one_that_lacks_some_waits(
     ((used,),) = postgres.sql("SELECT count(*) FROM pg_stat_activity WHERE usename = 'small'")
     assert used <= 20
     assert not any("no free connection" in instance.log for instance in others)
+
+
+def test_writes_that_a_failover_has_lost_are_recovered_or_given_up(
+    serve: Serve, settings: dict[str, str], tmp_path: Path
+) -> None:
+    def note_at(server: Served) -> str:
+        return nun_db("get", "-d", "app", "note", **settings, NUN_URL=server.url)[1].strip()
+
+    def is_ready(server: Served) -> bool:
+        with suppress(httpx.TransportError):
+            return server.get("/readyz").is_success
+        return False
+
+    with Postgres() as primary:
+        settings["NUN_OPLOG"] = primary.url
+        old = serve(**settings).ready()
+        ann = Visitor(old.port)
+        ann.sign_in()
+        user = user_at(ann, old)
+        assert nun_db("set", "-d", "app", "note", "1", **settings, NUN_URL=old.url)[0] == 0
+        with Postgres(primary) as standby:
+            standby.promote()
+            standby.crash()
+            assert nun_db("set", "-d", "app", "note", "2", **settings, NUN_URL=old.url)[0] == 0
+            primary.crash()
+            standby.port = primary.port
+            standby.start()
+
+            old.wait_for("this node still has them")
+            new = serve(**settings).wait_for("give them up with nun-db accept-loss")
+            for instance in (old, new):
+                assert instance.get("/readyz").text == f"not ready: {LOST}\n"
+                assert instance.get("/healthz").is_success
+            assert "this node lacks them" in nun_db("status", **settings, NUN_URL=new.url)[1]
+
+            backup = tmp_path / "recovery"
+            assert nun_db("backup-app", backup, **old.variables)[0] == 0
+            renamed = settings | {"NUN_SET_NAME": "recovered"}
+            assert nun_db("restore-app", backup, **renamed)[0] == 0
+            recovered = serve(**renamed).ready()
+            assert (note_at(recovered), user_at(ann, recovered)) == ("2", user)
+
+            assert nun_db("accept-loss", **settings)[0] == 0
+            for instance in (old, new):
+                instance.wait_for("the earlier data was moved")
+                wait_until(partial(is_ready, instance), "the restart", START_LIMIT)
+                assert (note_at(instance), user_at(ann, instance)) == ("1", user)
+                assert "Traceback" not in instance.log
 
 
 def test_an_instance_with_another_secret_does_not_touch_the_accounts(

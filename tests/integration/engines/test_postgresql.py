@@ -19,6 +19,7 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
 from nuntwist.base import postgresql
+from nuntwist.cli.serve.stored_set import StoredSet
 from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.errors import EngineUnavailable, StartError
 from nuntwist.interfaces import Engine, LogPage
@@ -246,6 +247,7 @@ def test_an_entry_that_the_standby_lacks_is_neither_read_nor_announced(
     reader.follow(lambda number, _: notifications.append(number))
     assert caller.result(log.append(0, b"safe"))
     caller.until(lambda: notifications)
+    caller.result(reader.read(0, 10))
     standby.pause()
     append = log.append(1, b"unsafe")
     wait_until(lambda: primary.sql(WAITING), "the commit")
@@ -262,6 +264,9 @@ def test_an_entry_that_the_standby_lacks_is_neither_read_nor_announced(
         if end == "restart":
             primary.crash()
             primary.start()
+            # A node must verify its log after this, which it does after a failed call.
+            with pytest.raises(EngineUnavailable, match="has restarted or failed over"):
+                caller.result(reader.read(0, 10))
         else:
             signal = "cancel" if end == "cancelled" else "terminate"
             primary.sql(f"SELECT pg_{signal}_backend(pid) FROM ({WAITING}) waiting")
@@ -303,6 +308,9 @@ def test_the_engine_switches_from_a_hanging_server_to_the_promoted_standby(calle
         standby.promote()
         standby.configure("synchronous_standby_names", "")
         caller.cancel(hanging)
+        # The cancelled call may have been the one that reports the new server.
+        with suppress(EngineUnavailable):
+            caller.result(log.read(0, 1))
         assert caller.result(log.append(1, b"c"))
         assert caller.result(log.read(0, 10)) == LogPage(2, [(1, b"a"), (2, b"c")])
         caller.until(lambda: 2 in notifications)
@@ -353,3 +361,19 @@ def test_a_node_that_only_reads_leaves_an_old_primary_that_is_read_only(caller: 
 
         wait_until(has_new_entry, "the entry of the new primary")
         caller.until(lambda: 2 in notifications)
+
+
+def test_the_loss_marker_stops_appends_until_it_is_accepted(
+    pair: tuple[Postgres, Postgres], caller: Caller
+) -> None:
+    marker = caller.open(pair[0].url).loss_marker
+    other = caller.open(pair[0].url)
+    caller.result(marker.store(1))
+    assert caller.result(other.entries.append(0, b"a")) is False
+    caller.result(other.entries.read(0, 1))
+    assert other.loss_marker.is_set
+    with StoredSet(pair[0].url, "set") as stored:
+        assert not stored.is_restoring()
+        stored.accept_loss()
+    caller.result(marker.store(1))
+    assert caller.result(other.entries.append(0, b"a")) is True

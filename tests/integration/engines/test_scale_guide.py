@@ -113,6 +113,8 @@ def test_the_guide_recovers_a_node_with_a_worker_and_an_uncommitted_write(tmp_pa
         client.ask("set k kept")
         postgres.sql(EMPTY_ENGINE)
         client.send(b"set unknown 1\n")
+        wait_until(lambda: "this node still has them" in old.log, "the loss marker")
+        assert nun_db("accept-loss", NUN_OPLOG=postgres.url).returncode == 0
         # A node with an empty directory starts a new replica set in the emptied PostgreSQL
         # database. When the old node's worker restarts, it finds that unrelated log there and must
         # report it.

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from zope.interface import implementer
 
 from nuntwist.errors import EngineRefuses, EngineUnavailable
-from nuntwist.interfaces import MAX_ENTRY, Engine, ISharedLog, LogPage
+from nuntwist.interfaces import MAX_ENTRY, Engine, ILossMarker, ISharedLog, LogPage
 
 PAGE_BYTES: Final = 1 << 20
 _Result = TypeVar("_Result")
@@ -24,17 +24,25 @@ class StoredLog:
 
     :ivar entries: the entries by sequence number. A test may remove or modify them.
     :ivar hidden: the sequence numbers that reads skip, as on a damaged replica.
+    :ivar reported_loss: the number of the latest loss that a node has stored.
+    :ivar accepted_loss: the number of the latest loss that an operator has accepted.
     """
 
     entries: dict[int, bytes] = field(default_factory=dict)
     last: int = 0
     hidden: set[int] = field(default_factory=set)
     followers: dict[object, Callable[[int, bytes], None]] = field(default_factory=dict)
+    reported_loss: int = 0
+    accepted_loss: int = 0
+
+    @property
+    def is_marked(self) -> bool:
+        return self.reported_loss > self.accepted_loss
 
     def append(self, after: int, data: bytes) -> bool:
         """Implement :meth:`ISharedLog.append`."""
         assert len(data) <= MAX_ENTRY
-        if after != self.last:
+        if after != self.last or self.is_marked:
             return False
         self.last += 1
         self.entries[self.last] = data
@@ -73,6 +81,7 @@ class MemoryEngine:
     :ivar is_away: whether the engine is unreachable for all connections.
     :ivar cut: the names of the connections for which the engine is unreachable.
     :ivar largest: the maximum size of an entry in bytes; larger entries are refused.
+    :ivar has_loss_marker: whether new connections get such a marker, as on PostgreSQL.
     """
 
     def __init__(self, clock: Any, rng: random.Random) -> None:
@@ -81,6 +90,7 @@ class MemoryEngine:
         self.delay, self.loss, self.is_away = (0.0005, 0.002), 0.0, False
         self.cut: set[object] = set()
         self.largest = MAX_ENTRY
+        self.has_loss_marker = False
 
     def log(self, set_name: str, kind: str = "entries") -> StoredLog:
         """Return a replica set's stored log of ``entries`` or of ``checkpoints``."""
@@ -100,7 +110,8 @@ class MemoryEngine:
             for kind in kinds:
                 self.log(set_name, kind).followers.pop(name, None)
 
-        return Engine(logs[0], logs[1], close, "an engine in memory")
+        marker = logs[0] if self.has_loss_marker else None
+        return Engine(logs[0], logs[1], close, "an engine in memory", loss_marker=marker)
 
     def send(self, name: object, clock: Any, action: Callable[[], object]) -> None:
         """Run ``action`` after a one-way network delay, unless the message is lost."""
@@ -108,13 +119,15 @@ class MemoryEngine:
             clock.callLater(self.rng.uniform(*self.delay), action)
 
 
-@implementer(ISharedLog)
+@implementer(ISharedLog, ILossMarker)
 @dataclass(eq=False)
 class _Log:
     engine: MemoryEngine
     stored: StoredLog
     name: object
     clock: Any
+    is_set: bool = False
+    accepted: int = 0
 
     def _call(self, action: Callable[[], _Result]) -> Deferred[_Result]:
         engine, done = self.engine, Deferred[_Result]()
@@ -145,7 +158,19 @@ class _Log:
         return self._call(lambda: self.stored.append(after, data))
 
     def read(self, after: int, limit: int) -> Deferred[LogPage]:
-        return self._call(lambda: self.stored.read(after, limit))
+        def read() -> LogPage:
+            self.is_set = self.stored.is_marked
+            self.accepted = self.stored.accepted_loss
+            return self.stored.read(after, limit)
+
+        return self._call(read)
+
+    def store(self, number: int) -> Deferred[None]:
+        def store() -> None:
+            self.stored.reported_loss = max(self.stored.reported_loss, number)
+            self.is_set = self.stored.is_marked
+
+        return self._call(store)
 
     def trim(self, before: int) -> Deferred[None]:
         return self._call(lambda: self.stored.trim(before))

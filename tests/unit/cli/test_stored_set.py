@@ -28,6 +28,7 @@ class FakePostgres:
 
     has_data: bool = False
     is_restoring: bool = False
+    has_lost_writes: bool = False
     is_locked: bool = False
     down_until: float = 0.0
     error: str = f"no entry with {PASSWORD}"
@@ -48,6 +49,8 @@ class FakePostgres:
             rows = [("a table",)]
         elif "pg_try_advisory_lock" in statement:
             rows = [(not self.is_locked,)]
+        elif "nuntwist_losses" in statement:
+            rows = [(1,)] * self.has_lost_writes
         elif "nuntwist_heads" in statement:
             rows = [(1,)] * self.has_data
         elif statement.startswith("SELECT"):
@@ -77,6 +80,7 @@ def postgres(monkeypatch: pytest.MonkeyPatch) -> FakePostgres:
         ({}, 0, "the replica set shop has no data yet"),
         ({"has_data": True}, 1, "only a running instance"),
         ({"is_restoring": True}, 1, "repeat nun-db restore-app"),
+        ({"has_lost_writes": True}, 1, "nun-db accept-loss"),
         ({"down_until": 1}, 1, "Cannot use the PostgreSQL of NUN_OPLOG: no entry with ***"),
     ],
 )
@@ -99,6 +103,13 @@ def test_without_a_node_the_release_command_succeeds_only_on_an_unused_set(
     assert main(["apply", str(tmp_path), *options]) == status
     assert text in "".join(capfd.readouterr())
     calls.set_rules.assert_not_called()
+
+
+def test_a_loss_that_no_node_has_reported_cannot_be_accepted(
+    postgres: FakePostgres, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["accept-loss"]) == 1
+    assert "No node has reported a loss of the replica set shop" in capfd.readouterr().err
 
 
 def test_only_the_first_start_gives_up_on_postgresql(
@@ -197,6 +208,7 @@ def test_the_marker_stays_until_a_repeated_restore_is_complete(
     [
         ("keys", "unused NUN_SET_NAME"),
         ("accounts", "unused NUN_SET_NAME"),
+        ("loss", "has lost writes"),
         ("lock", "An instance or another restore"),
         ("incomplete backup", "lacks accounts.zip"),
     ],
@@ -205,6 +217,7 @@ def test_a_refused_restore_changes_nothing(
     postgres: FakePostgres, restore: Restore, obstacle: str, text: str
 ) -> None:
     postgres.has_data = obstacle == "keys"
+    postgres.has_lost_writes = obstacle == "loss"
     postgres.is_locked = obstacle == "lock"
     restore.schema.exists.return_value = obstacle == "accounts"
     if obstacle == "incomplete backup":
