@@ -90,6 +90,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'nuntwist_accounts_failing{job="nuntwist", instance="a"}'
+        values: 0 1x20
+      - series: 'nuntwist_accounts_failing{job="nuntwist", instance="b"}'
+        values: 0x4 1 0x20
+    alert_rule_test:
+      - alertname: NuntwistAccountsFail
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The accounts server of a is down or was restarted."
+              description: >-
+                Nobody gets a token there while it is down. The server log has the reason.
+
+  - interval: 1m
+    input_series:
       - series: 'nuntwist_state_mismatches_total{job="nuntwist", instance="a"}'
         values: 0 0 1x20
       - series: 'nuntwist_state_mismatches_total{job="nuntwist", instance="b"}'

@@ -45,6 +45,16 @@ groups:
           description: >-
             The other processes serve its clients. The server log has the reason.
 
+      - alert: NuntwistAccountsFail
+        expr: nuntwist_accounts_failing == 1 or increase(nuntwist_accounts_restarts_total[15m]) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The accounts server of {{ $labels.instance }} is down or was restarted."
+          description: >-
+            Nobody gets a token there while it is down. The server log has the reason.
+
       - alert: NuntwistDataDiffers
         expr: increase(nuntwist_state_mismatches_total[2h]) > 0
         labels:

@@ -8,6 +8,7 @@ import signal
 import socket
 import sys
 import threading
+from contextlib import suppress
 
 from nuntwist.accounts.config import READY, WAITING, AccountsStartError
 from nuntwist.accounts.server import serve
@@ -26,7 +27,9 @@ def _exit_with_node() -> None:
 
 
 def _report_ready() -> None:
-    os.write(CHANNEL, READY)
+    # The node may just have exited.
+    with suppress(OSError):
+        os.write(CHANNEL, READY)
 
 
 def _report_waiting() -> None:
@@ -39,7 +42,12 @@ if __name__ == "__main__":
         signal.signal(number, signal.SIG_IGN)
     threading.Thread(target=_exit_with_node, daemon=True).start()
     try:
-        serve(_report_ready, socket.socket(fileno=LISTENER), _report_waiting)
+        serve(
+            on_ready=_report_ready,
+            heartbeat=_report_ready,
+            listener=socket.socket(fileno=LISTENER),
+            on_waiting=_report_waiting,
+        )
     except AccountsStartError as error:
         sys.exit(str(error))
     # All requests have finished, and unloading Django would only prolong a deployment.

@@ -32,7 +32,7 @@ MALLOC_VARIABLES = {"GLIBC_TUNABLES": "glibc.malloc.arena_max=1:glibc.malloc.tca
 """Makes all threads share their freed memory. With glibc's arenas and per-thread caches, the server
 keeps up to 35 MiB more after a burst. glibc reads the variable only when a program starts."""
 READY = b"r"
-"""What the server sends to the node of ``nun-db serve`` when it accepts requests."""
+"""What the server sends to its node every second, once it accepts requests."""
 WAITING = b"w"
 """What it sends before that, while it waits for PostgreSQL."""
 SQLITE_FILE = "accounts.sqlite3"

@@ -27,12 +27,14 @@ _logger = logging.getLogger(__name__)
 
 def serve(
     on_ready: Callable[[], None],
+    heartbeat: Callable[[], None] = lambda: None,
     listener: socket.socket | None = None,
     on_waiting: Callable[[], None] | None = None,
 ) -> None:
     """Serve until the process gets SIGINT or SIGTERM. The environment has the settings.
 
     :param on_ready: called when the server accepts connections.
+    :param heartbeat: called every second from then on, so that a supervisor notices a freeze.
     :param listener: a listening socket to use instead of ``ACCOUNTS_ADDRESS``.
     :param on_waiting: if given, the start waits out an outage of PostgreSQL, and calls this after
         each attempt.
@@ -55,6 +57,9 @@ def serve(
         _repeat(database.replace_broken_connections)
         _repeat(settings.SESSION_LOCKS.check_server)
     on_ready()
+    # The heartbeat does not queue behind requests. Otherwise a flood could cause a restart, which
+    # would also reset the rate limits.
+    _repeat(heartbeat)
     server.run()
     outbox.close()
     if settings.SCHEMA is None:

@@ -78,6 +78,7 @@ class Counters:
     averages."""
 
     connections: int = 0  # Currently open.
+    accounts_failing: bool = False  # Whether the node runs an accounts server that is not ready.
 
     # Connections that the node has closed; ``reason`` is the label of the metric.
     watchers_closed: int = _event("connections_closed", reason="slow_reader")
@@ -126,6 +127,7 @@ class Counters:
     file_space_refusals: int = _event("file_space_refusals", "Uploads refused for lack of space.")
     transfers_refused: int = _event("file_queue_refusals", "Transfers refused as too many waited.")
     accounts_failed: int = _event("accounts_proxy_failures", "Failed requests for accounts.")
+    accounts_restarts: int = _event("accounts_restarts", "Unexpected exits of the accounts server.")
     resumes_failed: int = _event("resume_failures", "Failed log reads for a resuming client.")
     sessions_forgotten_early: int = _event(
         "sessions_forgotten_early", "Sessions whose saved responses were dropped to make room."

@@ -343,6 +343,7 @@ def _member(reported: dict[str, Any], own: tuple[dict[str, Any], State] | None) 
         reported["differs"] and "its data differs from that of the primary",
         state.get("log_failing") and "its disk is full or broken",
         trouble,
+        state.get("accounts_failing") and "its accounts server does not respond",
         state.get("memory_warning"),
     ]
     return {

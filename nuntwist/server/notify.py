@@ -18,6 +18,7 @@ from twisted.logger import Logger
 VARIABLE: Final = "NOTIFY_SOCKET"
 READY: Final = b"READY=1"
 STOPPING: Final = b"STOPPING=1"
+WATCHDOG: Final = b"WATCHDOG=1"
 
 _logger = Logger()
 _parent: socket.socket | None = None

@@ -43,9 +43,11 @@ def accounts(context: click.Context, app: str | None) -> None:
     if app is not None:
         os.environ["NUN_APP"] = app
     from nuntwist.accounts.server import serve
-    from nuntwist.server.notify import READY, notify
+    from nuntwist.server.notify import READY, WATCHDOG, notify
 
-    serve(on_ready=lambda: notify(READY, os.environ))
+    serve(
+        on_ready=lambda: notify(READY, os.environ), heartbeat=lambda: notify(WATCHDOG, os.environ)
+    )
 
 
 accounts.add_command(backup)

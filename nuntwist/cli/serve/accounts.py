@@ -1,7 +1,8 @@
 """Runs the accounts server as a child service of the node.
 
 The node owns the listening socket, and each process of the server inherits it. So both start at the
-same time, and an early request or login waits for the server instead of failing.
+same time, and an early request or login waits for the server instead of failing. A running server
+sends a heartbeat every second, and is replaced if the heartbeats stop.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from twisted.logger import Logger, LogLevel
 from nuntwist.accounts import config as accounts_config
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import Timer
+from nuntwist.base.metrics import Counters
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.output import CliError, remark
 from nuntwist.client.env_file import ENV_FILE, read_variables
@@ -30,6 +32,10 @@ from nuntwist.errors import StartError
 from nuntwist.server.children.supervision import START_SECONDS, ChildProcess, restart_delay
 
 CHECK_SECONDS: Final = 0.25
+SILENT_SECONDS: Final = 4.0
+"""After this time without a heartbeat, the server does not count as ready."""
+FROZEN_SECONDS: Final = 10.0
+"""After this time without a heartbeat, the server is killed."""
 STOP_SECONDS: Final = 10.0
 BACKLOG: Final = 1024
 _INHERITED: Final = re.compile(
@@ -90,8 +96,8 @@ class AccountsService(Service):
 
     :param environment: the server's environment.
     :param listener: the server's socket.
+    :param counters: the node's metrics, which show the state of the server.
     :param may_start: returns whether a process may be started now.
-    :ivar is_ready: whether a process accepts requests.
     :ivar first_start: fires with whether the first process has become ready.
     """
 
@@ -101,9 +107,10 @@ class AccountsService(Service):
         listener: socket.socket,
         reactor: Any,
         clock: IClock,
+        counters: Counters,
         may_start: Callable[[], bool] = lambda: True,
     ) -> None:
-        self.is_ready = False
+        self._counters = counters
         self._may_start = may_start
         self.first_start: Deferred[bool] = Deferred()
         self._environment = environment
@@ -116,6 +123,11 @@ class AccountsService(Service):
         self._process: _AccountsProcess | None = None
         self._retry_delay = 0.0
         self._retry_at = 0.0
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether a process accepts requests."""
+        return self._process is not None and self._process.is_responsive
 
     def startService(self) -> None:
         """Start the server; raise StartError if restored accounts cannot be moved into place."""
@@ -132,6 +144,7 @@ class AccountsService(Service):
         return succeed(None) if self._process is None else self._process.stop(STOP_SECONDS)
 
     def _check(self) -> None:
+        self._counters.accounts_failing = not self.is_ready
         if self._process is not None:
             if self._process.is_waiting:
                 self._refuse_waiting_requests()
@@ -155,7 +168,7 @@ class AccountsService(Service):
             self._on_end(f"cannot be started ({error.strerror})")
 
     def _on_ready(self) -> None:
-        self.is_ready = True
+        self._counters.accounts_failing = False
         self._retry_delay = 0.0
         if self._restored is not None:
             # The folder of restored accounts is empty after the switch.
@@ -165,10 +178,11 @@ class AccountsService(Service):
             self.first_start.callback(True)
 
     def _on_end(self, what: str) -> None:
-        self.is_ready = False
+        self._counters.accounts_failing = True
         self._process = None
         if not self.running:
             return
+        self._counters.accounts_restarts += 1
         _logger.error("the accounts server {what}; nobody can sign in until it is back", what=what)
         self._retry_at = self._clock.seconds() + self._retry_delay
         self._retry_delay = restart_delay(self._retry_delay)
@@ -219,8 +233,14 @@ class _AccountsProcess(ChildProcess):
     ) -> None:
         super().__init__(reactor, clock)
         self.is_waiting = False
+        self._has_started = False
         self._report_ready = on_ready
         self._report_end = on_end
+
+    @property
+    def is_responsive(self) -> bool:
+        """Whether the process has started, and has sent a heartbeat recently."""
+        return self._has_started and self._watchdog.silence < SILENT_SECONDS
 
     def start(self, environment: Mapping[str, str], listener: socket.socket) -> None:
         """Start the process; raise OSError if that fails."""
@@ -228,19 +248,24 @@ class _AccountsProcess(ChildProcess):
         self._spawn("nuntwist.accounts", None, channel, [listener.fileno()], environment)
 
     def _on_state(self, state: bytes) -> None:
+        if not self.is_running:
+            return
         self.is_waiting = state == accounts_config.WAITING
         if self.is_waiting:
             self._watchdog.expect(START_SECONDS)
             return
-        self._watchdog.stop()
-        self._report_ready()
+        self._watchdog.expect(FROZEN_SECONDS)
+        if not self._has_started:
+            self._has_started = True
+            self._report_ready()
 
     def _on_line(self, descriptor: int, line: str) -> None:
         level = LogLevel.info if descriptor == 1 else LogLevel.warn
         _logger.emit(level, "{line}", line=line, log_kind=line)
 
     def _on_silence(self) -> None:
-        _logger.error("the accounts server has not started in time, and is killed")
+        what = f"responded for {FROZEN_SECONDS:g} s" if self._has_started else "started in time"
+        _logger.error("the accounts server has not {what}, and is killed", what=what)
         self._kill()
 
     def _on_end(self, what: str) -> None:

@@ -54,10 +54,20 @@ class ServedNode(NodeProgram):
         # A logger of the class would be named after the module __main__.
         self._logger = Logger("nuntwist.server.program.NodeProgram", source=self)
         self._is_first = is_first
+        self._accounts_listener = listener
         if listener is not None:
-            environment = accounts_environment(os.environ) | {"ACCOUNTS_NODE": url}
+            self._accounts_environment = accounts_environment(os.environ) | {"ACCOUNTS_NODE": url}
+
+    def _build(self) -> None:
+        super()._build()
+        if self._accounts_listener is not None:
             self._accounts = AccountsService(
-                environment, listener, reactor, self._clock, may_start=self._may_start_accounts
+                self._accounts_environment,
+                self._accounts_listener,
+                self._reactor,
+                self._clock,
+                self.node.counters,
+                may_start=self._may_start_accounts,
             )
             self._accounts.setServiceParent(self)
 

@@ -266,6 +266,8 @@ class Monitoring(Resource):
         took = counters.snapshot_seconds
         yield "snapshot_duration_seconds", "How long the last round of snapshots took.", took
 
+        text = "1 while the accounts server of nun-db serve does not respond."
+        yield "accounts_failing", text, counters.accounts_failing
         takes_writes = self.replica_set().obstacle() is None
         yield "takes_writes", "1 while this node accepts writes.", takes_writes
         yield "is_primary", "1 while this node is the primary.", _role(view) == "Primary"

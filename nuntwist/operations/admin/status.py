@@ -64,6 +64,7 @@ class StatusOperations:
             obstacle=None if obstacle is None else str(obstacle),
             workers=self.workers(),
             memory_warning=self.catalogue.memory.warning,
+            accounts_failing=self.counters.accounts_failing,
         )
 
     @operation(Needs.ADMIN, reads=False)

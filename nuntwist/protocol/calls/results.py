@@ -338,6 +338,7 @@ class SetState(NamedTuple):
     :ivar obstacle: why this node cannot accept writes; None if it can.
     :ivar workers: the worker processes of this node.
     :ivar memory_warning: says that the data is near its memory limit, or at it; otherwise None.
+    :ivar accounts_failing: whether the node runs an accounts server that does not respond.
     """
 
     view: SetView
@@ -350,6 +351,7 @@ class SetState(NamedTuple):
     obstacle: str | None
     workers: Sequence[WorkerView]
     memory_warning: str | None
+    accounts_failing: bool
 
 
 class Metrics(NamedTuple):

@@ -103,17 +103,25 @@ def test_instances_start_together_and_only_the_release_command_changes_the_rules
         client.sendall(b"auth admin a-long-password\n")
         assert b"valid auth" not in client.makefile("rb").read()
 
-    # Every process of an instance reports the loss of the accounts server.
+    # Every process of an instance reports a frozen accounts server. The next server cannot
+    # connect at first, so that this state lasts.
     with_worker.wait_for("worker 1 accepts clients")
     postgres.sql("ALTER ROLE nuntwist NOLOGIN")
-    with_worker.accounts_server().kill()
+    with_worker.accounts_server().suspend()
     lacks_accounts = {"not ready: the accounts server is not running\n"}
     wait_until(
         lambda: {with_worker.get("/readyz").text for _ in range(20)} == lacks_accounts, "503"
     )
     assert with_worker.get("/healthz").is_success
+    with_worker.wait_for("the accounts server has not responded for 10 s, and is killed")
+    assert re.search(r"(?m)^nuntwist_accounts_failing\S* 1", with_worker.get("/metrics").text)
+    output = nun_db("status", **settings, NUN_URL=with_worker.url)[1]
+    assert "its accounts server does not respond" in output
     postgres.sql("ALTER ROLE nuntwist LOGIN")
     wait_until(lambda: with_worker.get("/readyz").is_success, "the accounts server")
+    metrics = with_worker.get("/metrics").text
+    assert re.search(r"(?m)^nuntwist_accounts_restarts_total\S* 1", metrics)
+    assert user_at(ann, with_worker).startswith("account:")
 
     old_rules = (app / "rules.toml").read_text()
     append(app / "rules.toml", "# release 2\n")

@@ -39,7 +39,7 @@ COUNTS = "/v1/db/app/keys/counts/"
 START_ACCOUNTS = """
 import os, socket
 from nuntwist.accounts.server import serve
-serve(lambda: os._exit(0), socket.create_server(("127.0.0.1", 0)))
+serve(lambda: os._exit(0), listener=socket.create_server(("127.0.0.1", 0)))
 """
 CRASH_IN_MIGRATION = """
 import os

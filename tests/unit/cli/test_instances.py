@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from nuntwist.accounts.config import MALLOC_VARIABLES
+from nuntwist.base.metrics import Counters
 from nuntwist.cli.serve import accounts, peer_port
 from nuntwist.cli.serve.command import node_environment
 from nuntwist.config import make_config
@@ -65,7 +66,7 @@ def test_the_accounts_server_starts_only_when_it_may(monkeypatch: pytest.MonkeyP
     clock = Clock()
     listener = Mock()
     may_start = Mock(return_value=False)
-    accounts.AccountsService({}, listener, Mock(), clock, may_start).startService()
+    accounts.AccountsService({}, listener, Mock(), clock, Counters(), may_start).startService()
     clock.pump([accounts.CHECK_SECONDS] * 10)
     start.assert_not_called()
     listener.accept.assert_not_called()

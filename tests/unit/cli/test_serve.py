@@ -9,6 +9,8 @@ from unittest.mock import Mock
 import pytest
 from twisted.internet.task import Clock
 
+from nuntwist.accounts.config import READY, WAITING
+from nuntwist.base.metrics import Counters
 from nuntwist.base.time_limit import STUCK_STATUS
 from nuntwist.cli import nun_db
 from nuntwist.cli.app import entrypoint, init
@@ -90,7 +92,7 @@ def test_a_failing_accounts_server_is_retried_ever_later_and_keeps_no_request_wa
     listener = Mock()
     listener.accept.side_effect = [(request, None), *[BlockingIOError] * 40]
     environment = {"ACCOUNTS_DATA": str(tmp_path)}
-    service = accounts.AccountsService(environment, listener, Mock(), clock)
+    service = accounts.AccountsService(environment, listener, Mock(), clock, Counters())
     service.startService()
     clock.pump([accounts.CHECK_SECONDS] * 40)
     assert service.first_start.result is False
@@ -98,6 +100,27 @@ def test_a_failing_accounts_server_is_retried_ever_later_and_keeps_no_request_wa
     request.close.assert_called_once()
     service.stopService()
     assert not clock.getDelayedCalls()
+
+
+def test_an_accounts_server_is_killed_only_when_its_heartbeats_stop() -> None:
+    clock = Clock()
+    on_ready = Mock()
+    process = accounts._AccountsProcess(on_ready, Mock(), Mock(), clock)
+    process.transport = Mock()
+    process.is_running = True
+    for state in [WAITING] * 100 + [READY] * 100:
+        process._on_state(state)
+        clock.pump([0.5] * 2)
+        assert process.is_responsive == (state == READY)
+    on_ready.assert_called_once()
+    # A pause of the node itself does not count.
+    clock.advance(3600)
+    assert process.is_responsive
+    clock.pump([0.5] * 6)
+    assert not process.is_responsive
+    process.transport.signalProcess.assert_not_called()
+    clock.pump([0.5] * 12)
+    process.transport.signalProcess.assert_called_once_with("KILL")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can change an owner")

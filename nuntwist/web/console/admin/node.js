@@ -14,7 +14,7 @@ import { badge, card, clipped, counted, heading, notice, number, size } from "..
  *   index: number | null, lag: number | null, differs: boolean}} Member */
 /** @typedef {{replicas: Member[], primary: string | null, epoch: number, behind: number | null,
  *   log_bytes: number, log_failing: boolean, not_serving: string | null,
- *   obstacle: string | null, memory_warning: string | null,
+ *   obstacle: string | null, memory_warning: string | null, accounts_failing: boolean,
  *   stopped: string | null}} SetState */
 /** @typedef {{name: string, direction: string, user: string, connected: boolean, lag: number,
  *   last_contact: number | null, problem: string | null}} Link */
@@ -111,13 +111,21 @@ function linksCard({ link }, reports) {
 }
 
 /** @param {SetState} state */
-function troubles({ not_serving, obstacle, stopped, log_failing, memory_warning }) {
+function troubles({
+  not_serving,
+  obstacle,
+  stopped,
+  log_failing,
+  memory_warning,
+  accounts_failing,
+}) {
   const disk = "The disk is full or broken, so writes fail. See the server log.";
   return [
     not_serving && notice("bad", `The data here may be out of date: ${not_serving}.`),
     obstacle && !not_serving && !log_failing && notice("bad", `Writes fail: ${obstacle}.`),
     stopped && notice("bad", `This node does not follow its replica set: ${stopped}`),
     log_failing && notice("bad", disk),
+    accounts_failing && notice("warn", "The accounts server of this node does not respond."),
     memory_warning && notice("warn", `On this node, ${memory_warning}.`),
   ];
 }
