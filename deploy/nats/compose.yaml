@@ -15,6 +15,10 @@ x-nats: &nats
 
 x-password: &password
   NATS_PASSWORD: '"${NATS_PASSWORD:?}"'
+  NATS_ROUTES: >-
+    ["nats://route:${NATS_PASSWORD:?}@nats1:6222",
+    "nats://route:${NATS_PASSWORD:?}@nats2:6222",
+    "nats://route:${NATS_PASSWORD:?}@nats3:6222"]
 
 x-node: &node
   build: ../..

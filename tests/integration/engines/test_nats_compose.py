@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import re
+import socket
 from contextlib import ExitStack
 from pathlib import Path
 
 import yaml
 
-from tests.support.processes.harness import PASSWORD, ROOT, USER, Process, wait_until
+from tests.support.processes.harness import LIMIT, PASSWORD, ROOT, USER, Process, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.servers.nats import NatsServer, running
 
 DEPLOY = ROOT / "deploy/nats"
 GIVEN = {"NUN_USER": USER, "NUN_PWD": PASSWORD, "NATS_PASSWORD": "1234abcd"}
+
+
+def response_without_password(port: int) -> bytes:
+    with socket.create_connection(("127.0.0.1", port), LIMIT) as connection:
+        connection.sendall(b'CONNECT {"name": "stranger", "cluster": "nuntwist"}\r\nPING\r\n')
+        with connection.makefile("rb") as lines:
+            return next(line for line in lines if line.startswith((b"-ERR", b"PONG")))
 
 
 def test_the_compose_services_form_a_working_replica_set(tmp_path: Path) -> None:
@@ -53,3 +61,8 @@ def test_the_compose_services_form_a_working_replica_set(tmp_path: Path) -> None
             assert "sync_interval" not in node.log
         assert '"Reader"' in nodes["reader"].admin("cluster-state json")
         assert not any("Violation" in server.log for server in servers.values())
+        first = servers["nats1"]
+        for port in (first.port, first.route_port):
+            assert b"Authorization Violation" in response_without_password(port)
+        for page in ("varz", "routez", "connz?auth=1"):
+            assert GIVEN["NATS_PASSWORD"] not in str(first.look(page))
