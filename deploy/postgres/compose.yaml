@@ -11,6 +11,7 @@ x-app: &app
   depends_on:
     postgres: {condition: service_healthy}
     bucket: {condition: service_completed_successfully}
+    s3: {condition: service_started}
 
 x-settings: &settings
   NUN_OPLOG: postgresql://nuntwist:${POSTGRES_PASSWORD:?}@postgres:5432/nuntwist
@@ -54,21 +55,38 @@ services:
     healthcheck: {test: "pg_isready --host 127.0.0.1 --username nuntwist", interval: 2s, retries: 30}
     restart: unless-stopped
 
-  s3:
+  # SeaweedFS has several ports on which anyone can read files or become its admin, so it gets no
+  # network. The service s3 reaches it through a Unix socket.
+  seaweedfs:
     image: chrislusf/seaweedfs:4.18
-    command: ["server", "-dir=/data", "-ip=s3", "-s3", "-master.telemetry=false"]
+    network_mode: none
+    command:
+      - server
+      - -dir=/data
+      - -ip=127.0.0.1
+      - -master.telemetry=false
+      - -s3
+      - -s3.localSocket=/data/s3.sock
+      - -s3.port.iceberg=0
     environment: {AWS_ACCESS_KEY_ID: nuntwist, AWS_SECRET_ACCESS_KEY: "${S3_PASSWORD:?}"}
     volumes: ["s3:/data"]
-    healthcheck: {test: "wget -q -O /dev/null http://s3:8333/healthz", interval: 2s, retries: 30}
+    healthcheck: {test: "wget -q -O /dev/null http://127.0.0.1:8333/healthz", interval: 2s, retries: 30}
+    restart: unless-stopped
+
+  s3:
+    image: caddy:2.11
+    configs: [{source: s3, target: /etc/caddy/Caddyfile}]
+    volumes: ["s3:/seaweedfs:ro"]
     restart: unless-stopped
 
   bucket:
     image: chrislusf/seaweedfs:4.18
-    entrypoint: ["sh", "-c", "echo s3.bucket.create -name app | weed shell -master=s3:9333"]
+    network_mode: service:seaweedfs
+    entrypoint: ["sh", "-c", "echo s3.bucket.create -name app | weed shell -master=127.0.0.1:9333"]
     depends_on:
-      s3: {condition: service_healthy}
+      seaweedfs: {condition: service_healthy}
 
-  # For a trial only: this shows the mail that it receives, and sends none.
+  # For a trial only: this sends no mail, and shows the sign-in codes without a password.
   mail:
     image: axllent/mailpit:v1.27
     profiles: [mail]
@@ -81,6 +99,17 @@ configs:
       CREATE ROLE nuntwist LOGIN PASSWORD '${POSTGRES_PASSWORD:?}';
       CREATE DATABASE nuntwist OWNER nuntwist;
       ALTER ROLE postgres PASSWORD NULL;
+  # SeaweedFS checks the password in requests for the bucket, but not in those for S3 Tables.
+  s3:
+    content: |
+      {
+        admin off
+      }
+      :8333 {
+        @elsewhere not vars_regexp {uri} ^/app([/?]|\z)
+        respond @elsewhere 403
+        reverse_proxy unix//seaweedfs/s3.sock
+      }
 
 networks:
   default:
