@@ -34,6 +34,7 @@ from nuntwist.cli.python_client import (
     json_option,
     require_terminal,
     sentence,
+    when_replicated,
     yes_option,
 )
 from nuntwist.cli.rule_lines import error_with_line, line_of, read_rules
@@ -164,12 +165,13 @@ def set_rules(node: RemoteNode, name: str, file: str) -> None:
                 "The database's token bypasses all rules. If it was ever in a web page, replace it:"
             )
             say(printable(f"  nun-db exec {shlex.quote(command)}"))
-        report_invalid_values(calls, name)
+        report_invalid_values(calls, name, text)
 
 
-def report_invalid_values(calls: client.Admin, name: str) -> None:
-    """Print the stored values of a database that its rules would refuse, if there are any."""
-    found = calls.check_values(name)
+def report_invalid_values(calls: client.Admin, name: str, text: str) -> None:
+    """Print the stored values of a database that its new rules, ``text``, would refuse."""
+    # Send the rules again, because this call may reach a secondary that still has the old ones.
+    found = when_replicated(lambda: calls.check_values(name, rules=text))
     if found.invalid:
         say(f"The rules would refuse {counted(found.invalid, 'stored value')}; none was removed:")
         for key, reason in found.examples.items():

@@ -87,7 +87,7 @@ def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> 
     """Validate a rules file, create the database and set its rules; return the response."""
     # Import late: the other subcommands here need neither the client nor the rules parser.
     from nuntwist.cli.admin import warn_of_rules
-    from nuntwist.cli.python_client import admin, client_errors
+    from nuntwist.cli.python_client import admin, client_errors, when_replicated
     from nuntwist.cli.rule_lines import check_rules, read_rules
 
     text = read_rules(file)
@@ -95,7 +95,7 @@ def _create_with_rules(node: RemoteNode, command: str, name: str, file: str) -> 
     response = node.expect(command, _CREATED).string
     try:
         with client_errors():
-            admin(node, node.urls).set_rules(name, text)
+            when_replicated(lambda: admin(node, node.urls).set_rules(name, text))
     except CliError as error:
         raise CliError(f"{name} was created, but may have no rules; drop it: {error}") from None
     warn_of_rules(text)

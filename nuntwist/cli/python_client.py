@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import Final
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Final, TypeVar
 
 import click
 
@@ -14,6 +15,10 @@ from nuntwist import client
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, printable, remark
 from nuntwist.cli.usage import refuse_unused
+
+REPLICATION_DELAYS: Final = (0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 4.0)
+"""The seconds between the attempts to use a new database on a secondary that lags."""
+_Result = TypeVar("_Result")
 
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON Lines")
 yes_option: Final = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation")
@@ -101,6 +106,18 @@ def database(name: str, token: str | None, verbose: bool = False) -> Iterator[cl
 def admin(node: RemoteNode, urls: Sequence[str]) -> client.Admin:
     """Create an admin client for ``urls``, with the credentials and options of ``node``."""
     return client.Admin(urls, node.user, node.password, timeout=node.timeout, ca_file=node.ca_file)
+
+
+def when_replicated(call: Callable[[], _Result]) -> _Result:
+    """Make an admin's call on a database that may just have been created, and return its result.
+
+    A load balancer may send the call to a node that does not have the database yet.
+    """
+    for seconds in REPLICATION_DELAYS:
+        with suppress(client.NotFound):
+            return call()
+        time.sleep(seconds)
+    return call()
 
 
 def require_terminal(action: str) -> None:

@@ -20,7 +20,7 @@ from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.app.release_check import check_release
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, printable, remark, say
-from nuntwist.cli.python_client import admin, client_errors, sentence
+from nuntwist.cli.python_client import admin, client_errors, sentence, when_replicated
 from nuntwist.cli.rule_lines import check_rules
 from nuntwist.cluster.shared_log.losses import REMEDY
 from nuntwist.server.app_folder import RULES_FILE
@@ -129,7 +129,7 @@ def store_rules(calls: client.Admin, name: str, text: str) -> bool:
         token = secrets.token_hex(16)
         calls.create_database(name, token)
         say(f"Created the database {printable(name)}. Its secret token, for back ends: {token}")
-    calls.set_rules(name, text)
+    when_replicated(lambda: calls.set_rules(name, text))
     say(f"Set the rules of {printable(name)}.")
-    report_invalid_values(calls, name)
+    report_invalid_values(calls, name, text)
     return True
