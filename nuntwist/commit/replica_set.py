@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.base.log_entry import Epoch, LogEntry
 from nuntwist.errors import Error
-from nuntwist.protocol.calls.call import Call, DeclaredOperation
+from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.results import SetView
 from nuntwist.sessions.session import Session
 
@@ -57,7 +57,7 @@ class WriteForwarder(Protocol):
     def pull(self, session: Session) -> None:
         """Forward a session's queued commands to the primary, as far as flow control allows."""
 
-    def refusal(self, operation: DeclaredOperation, reason: Error) -> Error:
+    def refusal(self, reason: Error) -> Error:
         """The error for a write that is refused here and not forwarded."""
 
     def start(self) -> None:

@@ -127,7 +127,7 @@ class Dispatcher:
             # The session has lost its login, but an earlier copy of the write had one.
             outcome = _RETRY_WITHOUT_LOGIN
         elif outcome is None and operation.writes and refusal is not None:
-            outcome = journal.log.forwarder.refusal(operation, refusal)
+            outcome = journal.log.forwarder.refusal(refusal)
         elif outcome is None:
             run = self._run_for_visitor if session.identity.principal.is_visitor else _run
             before = journal.index

@@ -124,6 +124,8 @@ class Node:
     :param time_limit: interrupts the code of applications and plugins that blocks the reactor.
     :param file_store: holds the uploaded files; by default in memory.
     :param in_file_thread: runs the calls of that store.
+    :param first_transfer: the number of the first backup, and of the first restore. It should be
+        random, so that a chunk that reaches the wrong node is not taken for another transfer's.
     :raise StartError: if a plugin is declared wrongly.
     :ivar parts: receive each event of the lifecycle, in this order.
     :ivar replica_set: the status of its replica set; :mod:`nuntwist.server.replicas` assigns it
@@ -160,6 +162,7 @@ class Node:
         time_limit: TimeLimit | None = None,
         file_store: FileStore | None = None,
         in_file_thread: InThread = execute,
+        first_transfer: int = 1,
     ) -> None:
         check_plugins(plugins)
         self.info = info
@@ -205,7 +208,7 @@ class Node:
         self._add_writer(validators)
         self._add_expiry()
         self._add_monitoring()
-        self._add_archives()
+        self._add_archives(first_transfer)
         self._add_operations()
         self._add_local_access(call_from_thread, executors or {})
         self.parts = self._list_parts(is_worker)
@@ -351,7 +354,7 @@ class Node:
         self.refusals = Refusals(self.catalogue, self.clock)
         self.pipeline.batches.error_listeners.append(self.refusals.record)
 
-    def _add_archives(self) -> None:
+    def _add_archives(self, first_transfer: int) -> None:
         """Build the parts that run backups and restores, and delete files. Call this after
         ``_add_snapshots`` and ``_add_writer``."""
         begin_restore = partial(
@@ -366,11 +369,11 @@ class Node:
         self.archives = Archives(
             self.catalogue,
             self.journal,
-            Transfers("backup", self.clock),
+            Transfers("backup", self.clock, first_transfer),
             # Access rules can keep a count of other keys in a JSON field. A restore into an
             # existing database does not update these counts, and may be abandoned midway, so
             # recount whenever a restore ends.
-            Transfers("restore", self.clock, self._recount),
+            Transfers("restore", self.clock, first_transfer, self._recount),
             begin_restore,
         )
         restores = self.archives.restores

@@ -344,6 +344,7 @@ class NodeService(MultiService):
             counters=counters,
             limits=node_limits(config, self._budget),
             is_new=identity.epoch == NO_EPOCH,
+            first_transfer=int.from_bytes(os.urandom(3)),
             is_worker=self._is_worker,
             plugins=[*plugins, *self._app.apps, *self._plugins],
             fetch=self._fetch,

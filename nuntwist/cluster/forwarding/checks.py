@@ -42,7 +42,7 @@ class CallChecker:
         if call is None:
             return None
         operation = self._operations.get(call.operation)
-        if operation is None or not operation.writes or operation.is_local:
+        if operation is None or not operation.writes:
             return None
         if operation.waits and (not is_alone or call.numbering is not None):
             return None

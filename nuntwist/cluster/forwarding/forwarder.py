@@ -49,20 +49,16 @@ from nuntwist.cluster.forwarding.requests import (
 )
 from nuntwist.commit.concerns import not_met
 from nuntwist.commit.replica_set import WriteForwarder
-from nuntwist.errors import NO_PRIMARY, NOT_PRIMARY, Error, ErrorKind, outcome_unknown
+from nuntwist.errors import NO_PRIMARY, NOT_PRIMARY, Error, outcome_unknown
 from nuntwist.pipeline.dispatch import depends_on_data, unmet_need
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.protocol.calls.call import Call, DeclaredOperation
+from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.calls.results import WriteResult
 from nuntwist.sessions.input import ForwardedCommands, Requests
 from nuntwist.sessions.session import Session
 
 NOT_SAVED: Final = outcome_unknown(b"the primary does not know this node any more")
-RESTORE_THERE: Final = (
-    b"restore on the primary, whose TCP address is %b: run nun-db --host with the HTTP address of"
-    b" that node"
-)
 OPEN_REQUESTS: Final = 16
 """The maximum number of requests that may await the primary's response; further commands wait."""
 HEAVY_SESSIONS: Final = 32
@@ -135,7 +131,6 @@ class Forwarder(WriteForwarder):
         self._wait = wait
         self._obstacle = obstacle
         self._send: Send | None = None
-        self._address = b""
         self._lost_at = clock.seconds()
         self._timer: IDelayedCall | None = None
         # The commands that are not sent yet, by session.
@@ -167,14 +162,10 @@ class Forwarder(WriteForwarder):
         if refusal is not NO_PRIMARY and refusal is not NOT_PRIMARY:
             return False
         operation = self._pipeline.dispatcher.operations[call.operation]
-        return (
-            operation.writes and not operation.is_local and not unmet_need(session, operation, call)
-        )
+        return operation.writes and not unmet_need(session, operation, call)
 
-    def refusal(self, operation: DeclaredOperation, reason: Error) -> Error:
+    def refusal(self, reason: Error) -> Error:
         """Return the error for a write that this node can neither run nor forward."""
-        if operation.is_local and self._address and reason is NOT_PRIMARY:
-            return Error(ErrorKind.UNAVAILABLE, RESTORE_THERE % self._address)
         return (self._obstacle() or reason) if reason is NO_PRIMARY else reason
 
     def take_over(self, session: Session) -> None:
@@ -253,13 +244,9 @@ class Forwarder(WriteForwarder):
 
     # -- the primary -------------------------------------------------------------------------
 
-    def found(self, address: str, send: Send) -> None:
-        """Begin to forward to a primary, which may be this node, and send it all pending requests.
-
-        :param address: the primary's address for clients.
-        """
+    def found(self, send: Send) -> None:
+        """Begin to forward to a primary, which may be this node, and resend pending requests."""
         self._send = send
-        self._address = address.encode()
         self._clear_timer()
         self._is_opening = False
         self._opening = None
@@ -274,7 +261,6 @@ class Forwarder(WriteForwarder):
         if self._is_forwarding:
             self._lost_at = self._clock.seconds()
         self._send = None
-        self._address = b""
         for request in self._requests.values():
             request.drop_outcome()
         self._set_timer()

@@ -75,7 +75,7 @@ class ForwardingService:
             message = Forward(number, session, request, lowest, items, is_heavy=is_heavy)
             self._send(primary, self._cipher.encrypt(message))
 
-        self.forwarder.found(self._peers.address_of(primary), send)
+        self.forwarder.found(send)
 
     def hold(self, error: Error | None) -> None:
         """Suspend or resume the forwarding. It is suspended while the primary cannot commit.

@@ -1,4 +1,7 @@
-"""The operations of backups and restores, which transfer databases in chunks."""
+"""The operations of backups and restores, which transfer databases in chunks.
+
+A backup runs on the node that has begun it. A restore runs on the primary, like any other write.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,7 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CommandError, StorageUnavailable, shorten, storage_unavailable
 from nuntwist.operations.common import all_named, names_in
 from nuntwist.protocol.calls.call import Needs, operation
+from nuntwist.protocol.calls.results import Written
 from nuntwist.protocol.classic.fixed_texts import UNKNOWN_RESTORE_MODE
 from nuntwist.sessions.session import Session
 from nuntwist.storage.backups.backup import Backup
@@ -78,16 +82,17 @@ class Archives(NodePart):
         """End a backup early."""
         self.backups.drop(number)
 
-    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
-    def restore_begin(self, session: Session, mode: bytes, names: bytes) -> int:
+    @operation(Needs.ADMIN, writes=True, waits=True)
+    def restore_begin(self, session: Session, mode: bytes, names: bytes) -> Written:
         """Begin a restore, and return its id."""
         if mode not in MODES:
             known = b", ".join(MODES)
             raise CommandError(UNKNOWN_RESTORE_MODE + b"%b: %b" % (known, shorten(mode)))
         self.restores.check_room()
-        return self.restores.add(self.begin_restore(mode, names_in(names)))
+        number = self.restores.add(self.begin_restore(mode, names_in(names)))
+        return Written(None, (str(number),))
 
-    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    @operation(Needs.ADMIN, writes=True, waits=True)
     def restore_write(self, session: Session, number: int, text: bytes) -> Deferred[None]:
         """Accept the next chunk of a restore; an error aborts the restore."""
         restore = self.restores.find(number)
@@ -98,27 +103,30 @@ class Archives(NodePart):
         written = Deferred.fromCoroutine(restore.write(piece))
         return written.addErrback(self._drop_restore, number)
 
-    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
-    def restore_commit(self, session: Session, number: int) -> Deferred[tuple[int, int, bytes]]:
+    @operation(Needs.ADMIN, writes=True, waits=True)
+    def restore_commit(self, session: Session, number: int) -> Deferred[Written]:
         """Complete a restore, which makes its databases visible.
 
         :return: fires with the numbers of databases and entries, and with :class:`LeftOut` as
-            JSON, which is empty if nothing was left out.
+            JSON if something was left out.
         """
         restore = self.restores.find(number)
 
-        def done(counts: tuple[int, int]) -> tuple[int, int, bytes]:
+        def done(counts: tuple[int, int]) -> Written:
             self.restores.drop(number)
             for database in restore.created:
                 if held := database.count_held_jobs():
                     restore.left_out.held_jobs[database.name.decode()] = held
-            return *counts, b"" if restore.left_out == LeftOut() else json.encode(restore.left_out)
+            values = [str(count) for count in counts]
+            if restore.left_out != LeftOut():
+                values.append(json.encode(restore.left_out).decode())
+            return Written(None, tuple(values))
 
         committed: Deferred[Any] = Deferred.fromCoroutine(restore.commit())
         committed.addErrback(self._drop_restore, number)
         return committed.addCallback(done)
 
-    @operation(Needs.ADMIN, waits=True, reads=False)
+    @operation(Needs.ADMIN, writes=True, waits=True, only_reports=True)
     def restore_drop(self, session: Session, number: int) -> None:
         """End a restore early."""
         self.restores.drop(number)

@@ -81,10 +81,10 @@ class Objects:
 
         return _start(self.files.in_thread(read))
 
-    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    @operation(Needs.ADMIN, writes=True, waits=True)
     def restore_find(
         self, session: Session, number: int, name: bytes, files: bytes
-    ) -> Deferred[list[bytes]]:
+    ) -> Deferred[Written]:
         """Let a restore use those of the given objects that are stored, and return the others.
 
         :param files: each as ``ID:SIZE``. An object of another size does not count as stored.
@@ -93,20 +93,20 @@ class Objects:
         pairs = (file.partition(b":") for file in names_in(files))
         sizes = {_checked_id(name, file): size for file, _, size in pairs}
 
-        async def find() -> list[bytes]:
+        async def find() -> Written:
             missing = []
             async with self.sweeper.deleting:
                 for file_id, expected in sizes.items():
                     size = await self.files.in_thread(self.files.store.size, name, file_id)
                     if size is None or b"%d" % size != expected:
-                        missing.append(file_id.encode())
+                        missing.append(f'"{file_id}"')
                     else:
                         restore.objects[name, file_id] = size
-            return missing
+            return Written(None, tuple(missing))
 
         return _start(find())
 
-    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    @operation(Needs.ADMIN, writes=True, waits=True)
     def restore_discard(
         self, session: Session, number: int, name: bytes, file: bytes
     ) -> Deferred[None]:
@@ -119,7 +119,7 @@ class Objects:
         self.files.check_room(size)
         return _start(self.files.in_thread(self.files.store.delete, name, file_id))
 
-    @operation(Needs.ADMIN, writes=True, waits=True, is_local=True)
+    @operation(Needs.ADMIN, writes=True, waits=True)
     def restore_file(
         self,
         session: Session,
@@ -129,7 +129,7 @@ class Objects:
         size: int,
         offset: int,
         text: bytes,
-    ) -> Deferred[int]:
+    ) -> Deferred[Written]:
         """Store a chunk of an object for a restore, and return the offset of the next chunk."""
         restore = self.restores.find(number)
         file_id = _checked_id(name, file)
@@ -148,12 +148,12 @@ class Objects:
                 objects.delete(name, file_id)
             return objects.append(name, file_id, offset, data, size)
 
-        async def store() -> int:
+        async def store() -> Written:
             async with self.sweeper.deleting:
                 reached: int = await self.files.in_thread(append)
             if reached == size:
                 restore.objects[name, file_id] = size
-            return reached
+            return Written(None, (str(reached),))
 
         return _start(store())
 

@@ -40,14 +40,11 @@ class DeclaredOperation:
         session applies unless the operation ``writes``. It is true by default, because a forgotten
         declaration must not cause stale reads. Only operations about the connection or about this
         node set it to False.
-    :ivar writes: whether it can change data. A secondary forwards such an operation to the primary,
-        unless it ``is_local``.
+    :ivar writes: whether it can change data. A secondary forwards such an operation to the primary.
     :ivar waits: whether it may block (on password hashing or disk I/O) or changes the session
         itself. Such an operation runs alone, outside a batch.
-    :ivar is_local: whether it must run on the node that received it, because it uses something that
-        only that node has, such as a running restore.
-    :ivar only_reports: whether it changes nothing, and declares ``writes`` only to be forwarded to
-        the primary. It still runs when the log is full.
+    :ivar only_reports: whether it changes nothing that clients see, and declares ``writes`` only to
+        be forwarded to the primary. It still runs when the log is full.
     :ivar sets_index: whether a read itself calls ``Output.depend_on`` with the log entries that its
         response reveals, if any. Its response then need not wait for unrelated entries, which
         matters when commits have stalled.
@@ -61,7 +58,6 @@ class DeclaredOperation:
     right: Action | None = None
     writes: bool = False
     waits: bool = False
-    is_local: bool = False
     only_reports: bool = False
     reads: bool = True
     sets_index: bool = False

@@ -280,21 +280,21 @@ TABLE: tuple[ClassicCommand, ...] = (
     command(
         "restore-begin MODE [DB|DB...]",
         "Begins a restore in a mode such as new, force or merge; use nun-db restore.",
-        show=formatted(b"restore %d"),
+        show=messages.values("restore"),
     ),
     command("restore-write ID BASE64...", "Restores the next chunk of a backup."),
     command(
         "restore-commit ID", "Completes a restore: all its databases appear at once.",
-        show=lambda result, *_: ((b"restored %d %d %b" % result).rstrip() + b"\n",),
+        show=messages.values("restored"),
     ),
     command("restore-drop ID", "Cancels a restore."),
     command(
         "restore-find ID DB FILE|FILE", "Lists the files, given as id:size, that are not stored.",
-        show=names(b"files-missing"),
+        show=messages.missing_files,
     ),
     command(
         "restore-file ID DB FILE SIZE OFFSET [BASE64...]", "Restores a chunk of a file.",
-        show=formatted(b"file-offset %d"),
+        show=messages.values("file-offset"),
     ),
     command("restore-discard ID DB FILE", "Deletes a damaged file, which a restore then replaces."),
     command("files-read DB FILE OFFSET", "Returns a chunk of a file.", show=messages.file_chunk),
@@ -302,11 +302,11 @@ TABLE: tuple[ClassicCommand, ...] = (
     command("files-release NAME", "Ends a hold."),
     command(
         "files-purge DB", "Deletes the files that no key has; use nun-db files purge.",
-        show=messages.purged,
+        show=messages.values("purged"),
     ),
     command(
         "files-cancel DB", "Deletes unfinished uploads; use nun-db files purge --unfinished.",
-        show=messages.purged,
+        show=messages.values("purged"),
     ),
     command("files-adopt", "Takes over the file store; use nun-db files adopt."),
     command(

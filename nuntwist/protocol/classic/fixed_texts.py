@@ -19,3 +19,11 @@ DATABASE_EXISTS: Final = b"database already exists"
 replace a database begins with the same text."""
 UNKNOWN_RESTORE_MODE: Final = b"restore-begin takes "
 """The beginning of the error message for a restore mode that the node does not know."""
+NO_SUCH_BACKUP: Final = b"no such backup"
+NO_SUCH_RESTORE: Final = b"no such restore"
+OUTCOME_UNKNOWN: Final = b"outcome unknown"
+RESTORE_NOT_FORWARDED: Final = (
+    b"restore on the primary",
+    b"the primary does not know this command",
+)
+"""How the refusal of a restore begins if the secondary, or its primary, is older than 2.3.0."""

@@ -109,8 +109,14 @@ def file_chunk(chunk: bytes | None, *_: object) -> Messages:
     return (b"file-missing\n" if chunk is None else b"file-data " + binascii.b2a_base64(chunk),)
 
 
-def purged(result: Written, *_: object) -> Messages:
-    return (f"purged {' '.join(result.values)}\n".encode(),)
+def values(title: str) -> Show:
+    """Return a formatter that produces a title and the values of a ``Written``, as words."""
+    return lambda result, *_: (f"{title} {' '.join(result.values)}\n".encode(),)
+
+
+def missing_files(result: Written, *_: object) -> Messages:
+    file_ids = [text.strip('"').encode() for text in result.values]
+    return names(b"files-missing")(file_ids)
 
 
 def link_state(result: Written, *_: object) -> Messages:

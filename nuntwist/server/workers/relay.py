@@ -44,7 +44,7 @@ def relay_operations(registry: Registry, channel: Channel) -> None:
         is_about_node = name == "snapshot" or isinstance(
             subject, Archives | Cluster | StatusOperations
         )
-        if is_about_node or operation.is_local:
+        if is_about_node:
             run = partial(relay, name)
             registry.operations[name] = replace(
                 operation, run=run, reads=False, writes=False, waits=True

@@ -186,6 +186,7 @@ class Restore:
     ) -> None:
         self._state = state
         self._journal = journal
+        self._epoch = journal.epoch
         self._scheduler = scheduler
         self._commit = commit
         self._catalogue = catalogue
@@ -245,6 +246,9 @@ class Restore:
 
     @contextmanager
     def _step(self) -> Iterator[None]:
+        if self._journal.epoch != self._epoch:
+            # The election may have undone earlier pieces, and a secondary may repeat the last one.
+            raise CommandError(b"no such restore", ErrorKind.NOT_FOUND)
         if self._busy or self._over:
             raise CommandError(b"the restore is busy: wait for the previous answer")
         self._busy = True

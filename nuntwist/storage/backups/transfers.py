@@ -30,16 +30,19 @@ class Transfers(Generic[_T]):
     """The running backups of a node, or its running restores.
 
     :param kind: ``backup`` or ``restore``, for error texts.
+    :param first_number: the number of the first transfer.
     :param ended: is called when a transfer has completed or was aborted.
     """
 
     _logger = Logger()
 
-    def __init__(self, kind: str, clock: IClock, ended: Callable[[], None] | None = None) -> None:
+    def __init__(
+        self, kind: str, clock: IClock, first_number: int, ended: Callable[[], None] | None = None
+    ) -> None:
         self._kind = kind
         self._ended = ended
         self._clock = clock
-        self._last = 0
+        self._last = first_number - 1
         self._under_way: dict[int, tuple[_T, Any]] = {}
 
     def is_active(self) -> bool:

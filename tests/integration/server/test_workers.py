@@ -53,9 +53,9 @@ def test_a_standalone_node_with_a_worker_acts_as_one_node(start: Start, tmp_path
         page.ask(f"auth {USER} {PASSWORD}")
         assert b"(self):Primary" in page.ask("cluster-state")[0]
         page.ask("snapshot")
-        page.ask("restore-begin new")
+        number = int(page.ask("restore-begin new")[0].split()[1])
         direct.ask(f"auth {USER} {PASSWORD}")
-        assert direct.ask("restore-write 1 !") == [b"error restore-write takes base64 \n"]
+        assert direct.ask(f"restore-write {number} !") == [b"error restore-write takes base64 \n"]
     with node.tcp() as peer:
         assert peer.ask(f"peer 5 {1:016x} {1:016x} {1:032x}")[0].startswith(b"error")
 

@@ -223,11 +223,7 @@ def move(ann: Visitor, container: Machine, nodes: list[Machine]) -> None:
     container.run(BACKUP)
     shutil.copytree(container.root / "data/backup", first.root / "root/backup")
     container.shut_down()
-    status = first.run(STATUS)
-    (primary,) = (
-        node for node in nodes if re.search(rf"{node.settings['NUN_TCP_ADDR']}\W+primary", status)
-    )
-    first.run(RESTORE.replace("PRIMARY", primary.address))
+    first.run(RESTORE)
     first.configure(ACCOUNTS_SETTINGS)
     first.run(START_ACCOUNTS)
     check_account_and_file(ann, nodes)

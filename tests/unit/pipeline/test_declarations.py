@@ -238,17 +238,10 @@ def writers(nodes: AllRoles, *concerns: str) -> list[Asker]:
     return askers
 
 
-def check_writes(nodes: AllRoles, role: str, askers: list[Asker]) -> None:
-    """Assert that each write has the same outcome as on a single node.
-
-    The exception is a write that is never forwarded (``is_local``), which only the primary accepts.
-    """
+def check_writes(nodes: AllRoles, askers: list[Asker]) -> None:
+    """Assert that each write has the same outcome as on a single node."""
     finish(nodes, askers)
-    elsewhere = [
-        asker for asker in askers if declared(asker.example).is_local and "primary" not in role
-    ]
-    assert saying(askers, "restore on the primary") == elsewhere
-    assert unlike_alone(asker for asker in askers if asker not in elsewhere) == []
+    assert unlike_alone(askers) == []
 
 
 @in_each_role()
@@ -260,7 +253,7 @@ def test_an_up_to_date_node_writes_like_a_single_node(
     concerns = (LINEARIZABLE, *concerns_of(kind)[-1]) if has_concerns else ()
     askers = writers(nodes, *concerns)
     ask(nodes, askers)
-    check_writes(nodes, role, askers)
+    check_writes(nodes, askers)
 
 
 @in_each_role("primary")
@@ -276,7 +269,7 @@ def test_a_write_with_the_concern_majority_waits_for_its_commit(kind: str, role:
         if alone(asker.example)[1] and asker.read() and not asker.is_refused
     ] == []
     nodes.release_commits()
-    check_writes(nodes, role, askers)
+    check_writes(nodes, askers)
 
 
 @in_each_role()

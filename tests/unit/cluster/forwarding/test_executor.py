@@ -183,7 +183,7 @@ def test_a_value_that_is_not_json_is_refused(value: bytes) -> None:
 
 def test_every_operation_that_is_forwarded_has_arguments_that_can_be_checked() -> None:
     for operation in MemoryNode().node.registry.operations.values():
-        if operation.writes and not operation.is_local:
+        if operation.writes:
             for parameter in inspect.signature(operation.run, eval_str=True).parameters.values():
                 assert parameter.annotation in (
                     Session,

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import random
+from base64 import b64encode
 
 import pytest
 
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.base.limits import Limits
-from nuntwist.testing import Connection, MemoryNode, client_frame
+from nuntwist.testing import Connection, LineConnection, MemoryNode, client_frame
 from tests.support.cases import seeds
+from tests.support.memory_nodes.backups import archive_of
 from tests.support.memory_nodes.held_threads import Threads
 from tests.support.memory_nodes.restarts import state
 from tests.support.memory_sets.forwarding_set import (
@@ -235,23 +237,44 @@ def test_a_forwarded_write_gets_a_storage_error_if_the_disk_of_the_primary_is_fu
     assert state(three.nodes[2]) == state(three.nodes[1])
 
 
-def test_a_restore_on_a_secondary_is_refused_with_the_address_of_the_primary(
-    three: MemorySet,
-) -> None:
+def begin_restore(nodes: MemorySet, client: LineConnection) -> None:
+    archive = archive_of("new", [("$$token", "t", 0), ("k", "v", 0)])
+    assert responses(nodes, client, "restore-begin new") == "restore 1\nok \n"
+    assert responses(nodes, client, f"restore-write 1 {b64encode(archive).decode()}") == "ok \n"
+
+
+def test_each_step_of_a_restore_may_reach_another_node(three: MemorySet) -> None:
+    begin_restore(three, three.nodes[2].admin())
+    assert responses(three, three.nodes[3].admin(), "restore-commit 1") == "restored 1 2\nok \n"
+    assert three.nodes[3].node.catalogue.by_name[b"new"].value(b"k") == b"v"
+
+
+def test_a_secondary_cancels_a_restore_on_the_primary(three: MemorySet) -> None:
+    begin_restore(three, three.nodes[2].admin())
+    assert responses(three, three.nodes[3].admin(), "restore-drop 1") == "ok \n"
+    assert three.nodes[1].node.catalogue.staged() == []
+
+
+def test_an_election_aborts_a_restore_even_if_the_same_node_wins(three: MemorySet) -> None:
+    client = three.nodes[2].admin()
+    begin_restore(three, client)
+    for me in three.ids:
+        three.isolate(me)
+    three.run(5.0)
+    three.heal()
+    three.run(5.0)
+    assert three.primary() == 1
+    assert responses(three, client, "restore-commit 1") == "error no such restore \n"
+    assert b"new" not in three.nodes[1].node.catalogue.by_name
+    assert state(three.nodes[2]) == state(three.nodes[1])
+
+
+def test_a_command_inside_rp_that_does_not_write_is_not_forwarded(three: MemorySet) -> None:
     client = three.nodes[2].admin("use-db d t")
-    where = (
-        "error restore on the primary, whose TCP address is node-1:3014: run nun-db --host with the"
-        " HTTP address of that node \n"
-    )
-    assert client.ask("restore-begin new") == where
-    assert client.ask("rp 1 restore-write 1 AAAA") == where
     assert client.ask("rp 1 rp 1 set k 1") == "error rp cannot carry rp \n"
     assert client.ask("rp 1 get k") == "value <Empty>\nok \n"
     # A login inside rp is not forwarded, because it must change the session on this node.
     assert client.ask("rp 1 use-db d t") == "ok \n"
-    three.isolate(2)
-    three.run(2.0)
-    assert client.ask("restore-begin new") == "error no primary \n"
 
 
 def test_the_conflict_of_a_forwarded_write_reaches_an_arbiter_on_the_primary(
