@@ -23,7 +23,8 @@ used, because importing the server code is slow. Read this module first, then th
 - ``accept_loss`` lets a replica set continue after PostgreSQL has lost writes.
 - ``offline_restore`` runs a private node for a restore into a stopped one.
 
-``classic_client`` sends classic commands to a node over HTTP, and ``output`` does all printing.
+``classic_client`` sends classic commands to a node over HTTP, or over the WebSocket of
+``node_connection``. ``output`` does all printing.
 ``usage`` refuses the options that would have no effect, and ``rule_lines`` finds the line of a
 mistake in a rules file.
 

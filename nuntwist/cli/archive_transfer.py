@@ -1,7 +1,7 @@
 """Transfers an archive from a node (:func:`fetch`) or to a node (:func:`send`).
 
-The archive is transferred in chunks, several per POST. After an error or Ctrl-C, the transfer is
-cancelled on the node.
+The archive is transferred in chunks, over a connection that stays with one node. After an error or
+Ctrl-C, the transfer is cancelled on the node.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from itertools import islice
 from typing import IO, Final
 
@@ -23,7 +24,6 @@ from nuntwist.cli.archive_files import (
     STANDARD,
 )
 from nuntwist.cli.classic_client import (
-    CommandRefused,
     RemoteNode,
     batches,
     begins_with,
@@ -32,7 +32,14 @@ from nuntwist.cli.classic_client import (
 from nuntwist.cli.files.backups import FileRestore
 from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
 from nuntwist.errors import counted
-from nuntwist.protocol.classic.fixed_texts import DATABASE_EXISTS, UNKNOWN_RESTORE_MODE
+from nuntwist.protocol.classic.fixed_texts import (
+    DATABASE_EXISTS,
+    NO_SUCH_BACKUP,
+    NO_SUCH_RESTORE,
+    OUTCOME_UNKNOWN,
+    RESTORE_NOT_FORWARDED,
+    UNKNOWN_RESTORE_MODE,
+)
 from nuntwist.storage.backups.credentials import LeftOut
 from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
 from nuntwist.storage.backups.references import References, with_records_first
@@ -40,11 +47,13 @@ from nuntwist.storage.backups.validation import is_name
 
 INTERRUPTED: Final = "Interrupted; nothing was changed."
 AT_ONCE: Final = 4
-"""The number of archive chunks that are requested or sent in one POST."""
+"""The number of archive chunks that are requested or sent together."""
 PIECE: Final = 256 << 10
 """The size of the archive chunk in one command, in bytes."""
 ENTRY_OVERHEAD: Final = 48
 """The most bytes that the log or a snapshot needs for an entry, beside its key and value."""
+MAX_CONNECTIONS: Final = 30
+"""How often a restore connects to find the primary among nodes that do not forward restores."""
 _BACKUP: Final = re.compile(r"backup ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
 _LINKED: Final = re.compile(r'\{"database":"([^"]+)","family":"')
 _RESTORE: Final = re.compile(r"restore ([0-9]{1,19})\n\Z")
@@ -133,7 +142,7 @@ def fetch(
     :param take: called with each piece of the archive, and the entries in it.
     """
     contents = Contents("the backup")
-    with interruptible(INTERRUPTED):
+    with interruptible(INTERRUPTED), node.pinned() as node:
         begun = node.expect(" ".join(["backup-begin", "|".join(names)]).strip(), _BACKUP)
         try:
             with progress("Copying", int(begun[2])) as bar:
@@ -154,6 +163,8 @@ def _pieces(node: RemoteNode, number: str) -> Iterator[bytes]:
         for part in response.split("\n;"):
             if part.rstrip("\n") == "backup-end":
                 return
+            if node.connection is None and begins_with(part, NO_SUCH_BACKUP):
+                raise node.refusal("no such backup; a load balancer must forward WebSockets")
             if not part.startswith("backup-data "):
                 raise node.refusal(part)
             try:
@@ -189,12 +200,12 @@ def send(
     began = time.monotonic()
     partly = "Interrupted; the entries that were sent before have been applied."
     is_merge = mode.startswith(("merge", "missing"))
-    with interruptible(partly if is_merge else INTERRUPTED):
+    with interruptible(partly if is_merge else INTERRUPTED), ExitStack() as opened:
         references = References.of(file)
         file.seek(0)
         pieces = iter(lambda: file.read(PIECE * AT_ONCE), b"")
         linked = _linked(node, names or held) if mode != "new" else []
-        number = _begin(node, mode, names)
+        node, number = opened.enter_context(_begin(node, mode, names))
         has_sent_keys = False
         try:
             if references.records:
@@ -232,7 +243,7 @@ def send(
 
 
 def _regrouped(blocks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the bytes of an archive's blocks in the amounts that one POST carries."""
+    """Yield the bytes of an archive's blocks in the amounts that are sent together."""
     size = PIECE * AT_ONCE
     pending = b""
     for block in blocks:
@@ -243,10 +254,19 @@ def _regrouped(blocks: Iterable[bytes]) -> Iterator[bytes]:
     yield pending
 
 
-def _begin(node: RemoteNode, mode: str, names: Sequence[str]) -> str:
-    response = node.send(" ".join(["restore-begin", mode, "|".join(names)]).strip())
-    if found := _RESTORE.match(response):
-        return found[1]
+@contextmanager
+def _begin(node: RemoteNode, mode: str, names: Sequence[str]) -> Iterator[tuple[RemoteNode, str]]:
+    """Begin a restore; yield the pinned node that has accepted it, and the id of the restore."""
+    command = " ".join(["restore-begin", mode, "|".join(names)]).strip()
+    for _ in range(MAX_CONNECTIONS):
+        with node.pinned() as pinned:
+            response = pinned.send(command)
+            if found := _RESTORE.match(response):
+                yield pinned, found[1]
+                return
+        # Up to release 2.2.0 only the primary accepts a restore. A load balancer may pick it next.
+        if not begins_with(response, *RESTORE_NOT_FORWARDED):
+            break
     # Release 1.4.0 lacks the modes that keep the rules.
     if mode.endswith("-keep-rules") and begins_with(response, UNKNOWN_RESTORE_MODE):
         raise CliError(
@@ -306,10 +326,14 @@ def _send_pieces(node: RemoteNode, number: str, data: bytes) -> None:
 
 def _commit(node: RemoteNode, number: str) -> re.Match[str]:
     try:
-        return node.expect(f"restore-commit {number}", _RESTORED)
+        response = node.send(f"restore-commit {number}")
+        # After a failover, a secondary repeats the commit, which the old primary may have done.
+        if begins_with(response, OUTCOME_UNKNOWN, NO_SUCH_RESTORE):
+            raise node.refusal(response)
     except (CliError, KeyboardInterrupt) as error:
-        if isinstance(error, CommandRefused) and error.code == 200:
-            raise
         reason = str(error).rstrip(".") or "Interrupted"
         unknown = "so whether the databases were restored is not known"
         raise CliError(f"{reason}, {unknown}.") from None
+    if (restored := _RESTORED.match(response)) is None:
+        raise node.refusal(response)
+    return restored

@@ -1,5 +1,6 @@
 """Sends commands of the classic text protocol over HTTP, one POST at a time. NunDB servers accept
-these requests too.
+these requests too. The commands of a transfer share one connection instead
+(:meth:`RemoteNode.pinned`).
 
 Every failure becomes a :class:`CliError` of one sentence. An argument that contains a command
 separator is rejected before anything is sent, because the node would parse it as two commands.
@@ -14,16 +15,19 @@ import re
 import socket
 import ssl
 from collections.abc import Iterable, Iterator
-from contextlib import closing, suppress
-from dataclasses import dataclass
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, replace
 from http.client import HTTPConnection, HTTPException, HTTPSConnection, IncompleteRead
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import SplitResult, urlsplit
 
 import click
 
 from nuntwist.cli.output import CliError
-from nuntwist.protocol.classic.fixed_texts import INVALID_AUTH, VALID_AUTH
+from nuntwist.protocol.classic.fixed_texts import INVALID_AUTH, NO_SUCH_RESTORE, VALID_AUTH
+
+if TYPE_CHECKING:
+    from nuntwist.cli.node_connection import NodeConnection
 
 LOGGED_IN: Final = VALID_AUTH.decode() + ";"
 """The beginning of a response whose first command was a successful ``auth``."""
@@ -69,6 +73,32 @@ def exchange(
 
     :param timeout: seconds of inactivity after which the request fails.
     """
+    headers = {"Content-Type": "text/plain; charset=utf-8", "Connection": "close"}
+    with closing(_connect(url, tls, timeout)) as connection:
+        connection.request("POST", url.path or "/", body, headers)
+        response = connection.getresponse()
+        return response.status, response.read()
+
+
+def open_connection(
+    url: SplitResult, tls: ssl.SSLContext | None, timeout: float
+) -> NodeConnection | None:
+    """Open a WebSocket; return None if the server or a proxy refuses it.
+
+    :param timeout: seconds of inactivity after which the connection fails.
+    """
+    # Import late, because the subcommands that send one POST should start quickly.
+    from nuntwist.cli.node_connection import NodeConnection
+
+    connection = NodeConnection(_connect(url, tls, timeout).sock, url, timeout)
+    try:
+        return connection if connection.upgrade() else None
+    finally:
+        if not connection.is_usable:
+            connection.close()
+
+
+def _connect(url: SplitResult, tls: ssl.SSLContext | None, timeout: float) -> HTTPConnection:
     has_proxy = any(name.lower() in ("http_proxy", "https_proxy") for name in os.environ)
     host = url.hostname or ""
     port = url.port
@@ -77,13 +107,11 @@ def exchange(
         if tls is None
         else HTTPSConnection(host, port, timeout=timeout, context=tls)
     )
-    headers = {"Content-Type": "text/plain; charset=utf-8", "Connection": "close"}
-    with closing(connection):
-        if has_proxy and (tunnel := _tunnel(url, timeout)):
-            connection.sock = tls.wrap_socket(tunnel, server_hostname=host) if tls else tunnel
-        connection.request("POST", url.path or "/", body, headers)
-        response = connection.getresponse()
-        return response.status, response.read()
+    if has_proxy and (tunnel := _tunnel(url, timeout)):
+        connection.sock = tls.wrap_socket(tunnel, server_hostname=host) if tls else tunnel
+    else:
+        connection.connect()
+    return connection
 
 
 def _tunnel(url: SplitResult, timeout: float) -> socket.socket | None:
@@ -121,6 +149,7 @@ class RemoteNode:
     :ivar timeout: seconds to wait for a response.
     :ivar others: the URLs of other nodes of its replica set; only the Python client uses them.
     :ivar step_timeout: seconds to wait for a response in :meth:`send`.
+    :ivar connection: carries the commands of a :meth:`pinned` node.
     """
 
     host: str
@@ -130,6 +159,7 @@ class RemoteNode:
     timeout: float
     others: tuple[str, ...] = ()
     step_timeout: float = STEP_SECONDS
+    connection: NodeConnection | None = None
 
     @property
     def urls(self) -> list[str]:
@@ -149,13 +179,43 @@ class RemoteNode:
             )
         return f"auth {self.user} {self.password}"
 
-    def post(self, commands: str, timeout: float) -> str:
-        """Send commands in one POST without logging in; return the response body."""
+    @contextmanager
+    def pinned(self) -> Iterator[RemoteNode]:
+        """Yield a copy whose commands all reach the same node, even through a load balancer.
+
+        If a proxy does not forward WebSockets, the copy sends POSTs, which suffices for one node.
+        """
         url = self._url()
-        host = self.host
-        tls = self._tls() if url.scheme == "https" else None
+        tls = self._tls()
+        with self._network_errors(self.step_timeout):
+            connection = open_connection(url, tls, self.step_timeout)
         try:
+            yield replace(self, connection=connection)
+        finally:
+            if connection is not None:
+                connection.close()
+
+    def post(self, commands: str, timeout: float) -> str:
+        """Send commands without logging in; return the response body."""
+        if self.connection is not None:
+            with self._network_errors(min(timeout, self.connection.max_silence)):
+                return self.connection.run(commands, timeout)
+        url = self._url()
+        tls = self._tls()
+        with self._network_errors(timeout):
             code, content = exchange(url, tls, commands.encode(), timeout)
+        text = content.decode("utf-8", "replace")
+        if code != 200:
+            reason = first_line(text)
+            sentence = f"{self.host} responded with status {code}{reason and ': '}{reason}."
+            raise CommandRefused(sentence, code)
+        return text
+
+    @contextmanager
+    def _network_errors(self, timeout: float) -> Iterator[None]:
+        host = self.host
+        try:
+            yield
         except TimeoutError:
             raise CliError(f"No response from {host} within {timeout:g} s.") from None
         except ssl.SSLError as error:
@@ -169,12 +229,6 @@ class RemoteNode:
             raise CliError(f"{host} did not respond in HTTP.") from None
         except OSError as error:
             raise CliError(f"Cannot reach {host}: {error.strerror or error}.") from None
-        text = content.decode("utf-8", "replace")
-        if code != 200:
-            reason = first_line(text)
-            sentence = f"{host} responded with status {code}{reason and ': '}{reason}."
-            raise CommandRefused(sentence, code)
-        return text
 
     def send(self, commands: str) -> str:
         """Send commands as the admin; return the response without the reply to ``auth``."""
@@ -196,12 +250,17 @@ class RemoteNode:
     def refusal(self, response: str) -> CommandRefused:
         """Create the exception for an error response."""
         reason = first_line(response.removeprefix("error ")) or "an empty response"
+        if begins_with(response, NO_SUCH_RESTORE):
+            reason = "the restore was aborted by a change of the primary, or by a long pause"
         return CommandRefused(f"{self.host} refused: {reason}.")
 
     def drop(self, command: str) -> None:
         """Send a command whose failure is ignored, such as one that cancels a backup."""
+        # After Ctrl-C or a timeout, only a new request can still reach the node.
+        is_connected = self.connection is not None and self.connection.is_usable
+        node = self if is_connected else replace(self, connection=None)
         with suppress(CliError):
-            self.post(f"{self.login};{command}", DROP_SECONDS)
+            node.post(f"{self.login};{command}", DROP_SECONDS)
 
     def databases(self) -> dict[str, str]:
         """Return the conflict strategy of each database, by name."""
@@ -223,7 +282,9 @@ class RemoteNode:
             raise CliError("The URL of a node must not contain credentials: use --user and --pwd.")
         return url
 
-    def _tls(self) -> ssl.SSLContext:
+    def _tls(self) -> ssl.SSLContext | None:
+        if self._url().scheme != "https":
+            return None
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if self.ca_file is None:
             context.load_default_certs()
@@ -265,9 +326,9 @@ def batches(texts: Iterable[str], size: int) -> Iterator[list[str]]:
         yield batch
 
 
-def begins_with(response: str, fixed_text: bytes) -> bool:
+def begins_with(response: str, *fixed_texts: bytes) -> bool:
     """Whether a response begins with a constant of :mod:`nuntwist.protocol.classic.fixed_texts`."""
-    return response.startswith(fixed_text.decode())
+    return any(response.startswith(text.decode()) for text in fixed_texts)
 
 
 def split_replies(text: str) -> list[str]:

@@ -208,7 +208,7 @@ def _yield_memory_to_node() -> None:
 def _served(node: RemoteNode) -> RemoteNode:
     """Return the node on ``$PORT``, unless the user has named another one."""
     source = click.get_current_context().find_root().get_parameter_source("host")
-    # The NUN_URL of an instance names the load balancer, but a backup must stay with one node.
+    # The NUN_URL of an instance names the load balancer, which may be unreachable from here.
     is_in_instance = bool(os.environ.get("NUN_OPLOG")) and _is_locked(data_directory())
     if is_in_instance and source is click.core.ParameterSource.ENVIRONMENT:
         return replace(node, host=f"http://127.0.0.1:{os.environ.get('PORT') or 3013}")

@@ -26,9 +26,10 @@ def purge(node: RemoteNode, name: str, unfinished: bool) -> None:
 
     Afterwards only a backup can bring them back.
     """
-    if node.step_timeout == STEP_SECONDS:
-        node = replace(node, step_timeout=PURGE_SECONDS)
-    with interruptible("Interrupted; the node continues the purge."):
+    # A load balancer would end a POST that takes minutes, and a lost node would go unnoticed.
+    with interruptible("Interrupted; the node continues the purge."), node.pinned() as node:
+        if node.step_timeout == STEP_SECONDS:
+            node = replace(node, step_timeout=PURGE_SECONDS)
         if unfinished:
             cancelled = node.expect(f"files-cancel {name}", _PURGED)
             uploads = counted(int(cancelled[1]), "upload")

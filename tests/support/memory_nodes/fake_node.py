@@ -133,6 +133,7 @@ def run(
 ) -> Run:
     """A function that runs the CLI in an empty directory, and masks durations in its output."""
     monkeypatch.setattr(classic_client, "exchange", net.exchange)
+    monkeypatch.setattr(classic_client, "open_connection", lambda *_: None)
     monkeypatch.chdir(tmp_path)
 
     def begin(*words: str, **environment: str) -> Outcome:
