@@ -1,6 +1,7 @@
 // The HTTP probes with which the client chooses a node, with a fake network and clock.
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { Accounts } from "../../../nuntwist/web/accounts.js";
 import { connect } from "../../../nuntwist/web/nuntwist.js";
 
 Math.random = () => 0.5;
@@ -140,4 +141,30 @@ test("an upload waits for a slow node, until the database is closed", async (t) 
   page.db.close();
   await page.wait(1);
   assert.equal(page.outcome, "closed");
+});
+
+test("a reconnect uses a valid token of the accounts server while its renewal hangs", async (t) => {
+  const page = outage(t, blocked, { userAgent: "Chrome/140.0" });
+  const browser = {
+    location: { hostname: "127.0.0.1" },
+    localStorage: { getItem: () => null, setItem() {}, removeItem() {} },
+    addEventListener() {},
+    BroadcastChannel: class {
+      postMessage() {}
+    },
+  };
+  for (const [name, value] of Object.entries(browser)) {
+    Object.defineProperty(globalThis, name, { value, configurable: true });
+    t.after(() => delete globalThis[name]);
+  }
+  const accounts = new Accounts({ url: "http://a", database: "board", outbox: false });
+  t.after(() => accounts.db.close());
+  const grant = { token: "old", user: "ann", expires_in: 70 };
+  page.respond = () => ({ ok: true, json: async () => grant });
+  await accounts.getToken();
+  page.respond = () => new Promise(() => {});
+  const tokens = [];
+  accounts.getToken().then((token) => tokens.push(token));
+  await page.wait(3);
+  assert.deepEqual(tokens, ["old"]);
 });

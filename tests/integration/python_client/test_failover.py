@@ -7,8 +7,12 @@ import shutil
 import subprocess
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from itertools import cycle
 from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 import pytest
 
@@ -16,8 +20,10 @@ from nuntwist.client import Database, connect
 from tests.support.cases import CAMPAIGN
 from tests.support.inputs.board import ROOT
 from tests.support.processes.counting_client import ADAPTERS, DATABASE, IN_FLIGHT, TOKEN
+from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import LIMIT, wait_until
 from tests.support.processes.replica_set import Nodes
+from tests.support.processes.workers import paused, worker_of
 
 KILLS = 20 if CAMPAIGN else 3
 JAVASCRIPT_COUNTER = """
@@ -76,7 +82,10 @@ def test_no_increment_is_lost_or_repeated_and_each_watch_ends_with_the_final_sta
 
 
 @pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
-def test_all_clients_leave_a_primary_whose_machine_is_lost(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_balancer", [False, True], ids=["several URLs", "load balancer"])
+def test_all_clients_leave_a_primary_whose_machine_is_lost(
+    tmp_path: Path, has_balancer: bool
+) -> None:
     with Nodes(tmp_path, NUN_WRITE_CONCERN="majority") as nodes, ExitStack() as end:
         urls = nodes.keep_http_ports()
         primary = nodes.form()
@@ -87,11 +96,17 @@ def test_all_clients_leave_a_primary_whose_machine_is_lost(tmp_path: Path) -> No
         commands = {name: [sys.executable, "-m", module, name] for name in ADAPTERS}
         node = ["node", "--experimental-websocket", "--input-type=module"]
         commands["javascript"] = [*node, "-e", JAVASCRIPT_COUNTER, DATABASE, TOKEN]
-        for command in commands.values():
-            program = end.enter_context(subprocess.Popen([*command, *urls], cwd=ROOT))
+        ports = [process.address("HTTP")[1] for process in nodes.processes]
+        balancers = [end.enter_context(closing(FaultProxy(ports[primary]))) for _ in commands]
+        for command, balancer in zip(commands.values(), balancers, strict=True):
+            given = [balancer.url] if has_balancer else urls
+            program = end.enter_context(subprocess.Popen([*command, *given], cwd=ROOT))
             end.callback(program.kill)
         db = end.enter_context(connect(urls[1:], DATABASE, token=TOKEN, timeout=LIMIT))
         wait_until_all_count(db, tuple(commands))
+        for balancer in balancers:
+            # The load balancer never notices the loss.
+            balancer.targets = cycle(ports)
         nodes.pause(primary)
         end.callback(nodes.go_on, primary)
         start = time.monotonic()
@@ -100,3 +115,26 @@ def test_all_clients_leave_a_primary_whose_machine_is_lost(tmp_path: Path) -> No
         print(f"writes resumed after {seconds:.1f} s")
         # The idle timeout alone takes at least 40 s. conversations.txt has the exact times.
         assert seconds < 39
+
+
+@pytest.mark.parametrize("is_standalone", [False, True])
+def test_a_worker_is_not_another_node(tmp_path: Path, is_standalone: bool) -> None:
+    with Nodes(tmp_path, size=1, direct=True, NUN_WORKERS="2") as nodes:
+        [node] = nodes.processes
+        [url] = nodes.keep_http_ports()
+        if is_standalone:
+            del node.variables["NUN_REPLICATE_ADDR"]
+        nodes.start()
+        ids: list[str | None] = []
+
+        def read_id_without(pid: int) -> bool:
+            # A process is not ready while it misses the other one, so this may need a retry.
+            with suppress(HTTPError), paused(pid), urlopen(url + "readyz", timeout=LIMIT) as ready:
+                ids.append(ready.headers["nuntwist-node"])
+                return True
+            return False
+
+        for pid in (node.pid, worker_of(node)):
+            wait_until(partial(read_id_without, pid), "a ready process")
+        assert ids[0] == ids[1]
+        assert (ids[0] is None) == is_standalone

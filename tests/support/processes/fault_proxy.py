@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import repeat
 from typing import Literal
 
 Mode = Literal["open", "refuses", "drops", "drops answers", "delays"]
@@ -46,6 +47,7 @@ class FaultProxy:
         first data from the client, and whether the direction is that of the responses.
     :ivar request_delay: the latency from a client to the server, in seconds.
     :ivar response_delay: the latency in the other direction.
+    :ivar targets: yields the port for each new connection; replace it to balance the load.
     :ivar accepted: the number of connections so far.
     :ivar passed: the number of chunks forwarded so far.
     """
@@ -57,7 +59,7 @@ class FaultProxy:
         self.response_delay = 0.0
         self.accepted = 0
         self.passed = 0
-        self._target = target
+        self.targets: Iterator[int] = repeat(target)
         self._is_cut = is_cut
         self._mode: Mode = "open"
         self._changed = threading.Condition()
@@ -106,7 +108,7 @@ class FaultProxy:
         with client, suppress(OSError), socket.socket() as server:
             if self._wait_while_delayed() == "refuses":
                 return
-            server.connect((HOST, self._target))
+            server.connect((HOST, next(self.targets)))
             connection = _Connection(client, server)
             with self._changed:
                 # The mode may have changed while this thread was connecting.
