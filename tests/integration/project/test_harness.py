@@ -5,15 +5,26 @@ from __future__ import annotations
 import socket
 import subprocess
 import sys
+import time
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from tests.support.processes import steady
-from tests.support.processes.harness import LIMIT, ROOT
+from tests.support.processes.deadlines import (
+    MissedDeadline,
+    expect_in_time,
+    require_ok,
+    set_in_time,
+    within,
+)
+from tests.support.processes.harness import LIMIT, ROOT, Process
 from tests.support.processes.ports import free_ports, sole_use
-from tests.support.processes.replica_set import Switch
+from tests.support.processes.replica_set import NodeSet, Switch
+from tests.support.processes.set_clients import missing
+from tests.support.processes.workers import paused
 
 NODE = "00000000000000aa"
 """The id of the node that opens the connection."""
@@ -82,7 +93,7 @@ def test_healing_the_switch_restores_new_connections_but_not_cut_ones() -> None:
         ([0.3, 0.3, 0.3, 0.3], steady.TRIES, AssertionError),
     ],
 )
-def test_a_failed_test_is_retried_only_if_a_node_stalled(
+def test_a_missed_deadline_is_retried_only_if_a_node_stalled(
     monkeypatch: pytest.MonkeyPatch,
     recwarn: pytest.WarningsRecorder,
     late: list[float],
@@ -106,8 +117,7 @@ def test_a_failed_test_is_retried_only_if_a_node_stalled(
     @steady.steadily(lambda _: done.append("again"))
     def test(nodes: object) -> None:
         done.append("run")
-        assert outcome is None, "it fails"
-        assert done.count("run") == runs
+        expect_in_time(outcome is None and done.count("run") == runs, "a later run")
 
     nodes = SimpleNamespace(processes=[None])
     if outcome is None:
@@ -120,6 +130,34 @@ def test_a_failed_test_is_retried_only_if_a_node_stalled(
     is_skipped = outcome is pytest.skip.Exception
     assert sum("failed in a stall" in text for text in reports) == runs - 1 + is_skipped
     assert any("NOT TESTED" in text for text in reports) == is_skipped
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_stall_does_not_excuse_a_lost_write(tmp_path: Path, is_late: bool) -> None:
+    @steady.steadily(lambda _: pytest.fail("the test was retried"))
+    def test(nodes: NodeSet) -> None:
+        with node.select("d") as client:
+            set_in_time(client, "k", "k")
+            # Give the pulse time to connect before the stall, and to notice it afterwards.
+            time.sleep(steady.LATE)
+            with within(steady.LATE if is_late else LIMIT, "a step"), paused(node.pid):
+                time.sleep(steady.LEASE)
+            time.sleep(steady.LATE)
+            require_ok(client.ask("remove k"))
+            assert not missing(client, [b"k"]), "a write was lost"
+
+    with Process(tmp_path) as node:
+        node.create("d")
+        with pytest.raises(AssertionError, match="a write was lost"):
+            test(NodeSet([node], []))
+
+
+def test_only_the_errors_of_an_election_are_a_missed_deadline() -> None:
+    with pytest.raises(MissedDeadline):
+        require_ok([b"error no primary \n"])
+    with pytest.raises(AssertionError) as raised:
+        require_ok([b"error Not a valid database name \n"])
+    assert raised.type is AssertionError
 
 
 def test_the_pulse_measures_a_stall_but_ignores_a_deliberate_pause() -> None:

@@ -14,9 +14,12 @@ from typing import Any
 import pytest
 
 from tests.support.inputs.certificates import Authority
+from tests.support.processes.deadlines import (
+    expect_in_time,
+    require_ok,
+)
 from tests.support.processes.harness import (
     LIMIT,
-    OK,
     Lines,
     Process,
     no_trace_of_trouble,
@@ -150,7 +153,7 @@ def test_replication_failover_and_certificate_renewal_work_with_peer_certificate
     watcher = nodes.admin(other, "use-db d t", "watch k")
 
     def written_and_seen(value: str) -> None:
-        assert writer.ask(f"set k {value}")[-1] == OK
+        require_ok(writer.ask(f"set k {value}"))
         assert watcher.line() == f"changed k {value}\n".encode()
         assert watcher.line().startswith(b"changed-version k ")
 
@@ -205,7 +208,7 @@ def test_a_node_without_a_valid_certificate_is_refused_and_disturbs_no_member(
         "unknown ca",
         "a certificate that cannot be used: ",
     )
-    assert nodes.standing() == before
+    expect_in_time(nodes.standing() == before, "no election")
     for process in (*nodes.processes, stranger):
         no_trace_of_trouble(process.log)
         assert "SSL routines" not in process.log
@@ -215,4 +218,6 @@ def test_a_node_without_a_valid_certificate_is_refused_and_disturbs_no_member(
     nodes.renew(3)
     nodes.wait_until_formed()
     wait_until(lambda: stranger.log.count("is reachable again") == 3, "a line for each address")
-    assert [one[:3] for one in nodes.standing()] == [one[:3] for one in before]
+    after = nodes.standing()
+    assert [one[0] for one in after] == [one[0] for one in before]
+    expect_in_time([one[:3] for one in after] == [one[:3] for one in before], "no election")

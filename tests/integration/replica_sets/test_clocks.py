@@ -14,6 +14,10 @@ import pytest
 from nuntwist.base.log_entry import STAMP
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.inspect import read_entries
+from tests.support.processes.deadlines import (
+    require_in_time,
+    set_in_time,
+)
 from tests.support.processes.harness import no_trace_of_trouble
 from tests.support.processes.replica_set import Nodes
 from tests.support.processes.steady import steadily
@@ -92,15 +96,11 @@ def test_steps_of_the_wall_clock_cause_no_election(nodes: Nodes) -> None:
         while time.monotonic() < end:
             for client in clients:
                 number = next(numbers)
-                assert client.ask(f"set k{number % 7} {number}") == [b"ok \n"]
+                set_in_time(client, f"k{number % 7}", number)
             time.sleep(0.02)
-        assert elections(nodes) == before
     nodes.wait_until_equal()
-    # While the primary's clock was ahead, its log entries were dated in the future. The secondaries
-    # must have counted those entries, and the primary must not.
-    for place in range(3):
-        counted = nodes.state(place)["counters"]["stamps_ahead"]
-        assert (counted > 0) == (place != primary)
+    counts = [nodes.state(place)["counters"]["stamps_ahead"] for place in range(3)]
+    after = elections(nodes)
     for process in nodes.processes:
         no_trace_of_trouble(process.log)
         # Kill the node, because a primary that shuts down cleanly would hand over its role.
@@ -108,3 +108,7 @@ def test_steps_of_the_wall_clock_cause_no_election(nodes: Nodes) -> None:
     found = [stamps(nodes, place) for place in range(3)]
     assert found[0] == found[1] == found[2] == sorted(set(found[0]))
     assert len(found[0]) > next(numbers)
+    require_in_time(after == before, "no election")
+    # While the primary's clock was ahead, its log entries were dated in the future. The secondaries
+    # must have counted those entries, and the primary must not.
+    assert [count > 0 for count in counts] == [place != primary for place in range(3)]

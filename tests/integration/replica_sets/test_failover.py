@@ -14,6 +14,12 @@ import pytest
 from nuntwist.storage.data_directory import DiskFiles
 from tests.simulation.acknowledged_writes import values_in_tails
 from tests.support.cases import CAMPAIGN
+from tests.support.processes.deadlines import (
+    expect_in_time,
+    require_ok,
+    set_in_time,
+    wait_within,
+)
 from tests.support.processes.harness import OK, Lines, no_trace_of_trouble, wait_until
 from tests.support.processes.replica_set import Nodes
 from tests.support.processes.set_clients import TOKEN, Writer, first_done, missing
@@ -207,8 +213,8 @@ def accounted_for(nodes: Nodes, writers: list[Writer]) -> None:
 
 
 def comes(client: Lines, key: str, response: bytes) -> None:
-    """Assert that a secondary returns the expected response for a key within two seconds."""
-    wait_until(lambda: client.ask(f"get {key}") == [response, OK], f"{key} at a secondary", 2.0)
+    """Expect that a secondary returns the expected response for a key within two seconds."""
+    wait_within(lambda: client.ask(f"get {key}") == [response, OK], f"{key} at a secondary", 2.0)
 
 
 def one_life(nodes: Nodes, number: int) -> float:
@@ -220,16 +226,16 @@ def one_life(nodes: Nodes, number: int) -> float:
     others = [place for place in range(3) if place != primary]
     writer = nodes.processes[primary].select("d")
     readers = [nodes.processes[place].select("d") for place in others]
-    assert writer.ask(f"set k {number}") == [OK]
+    set_in_time(writer, "k", number)
     for reader in readers:
         comes(reader, "k", b"value %d\n" % number)
-    assert writer.ask("remove k") == [OK]
+    require_ok(writer.ask("remove k"))
     assert writer.ask("get k") == [b"value <Empty>\n", OK]
     for reader in readers:
         comes(reader, "k", b"value <Empty>\n")
     nodes.kill(primary)
     began = time.monotonic()
-    assert readers[number % 2].ask(f"set after {number}") == [OK]
+    set_in_time(readers[number % 2], "after", number)
     took = time.monotonic() - began
     nodes.start(primary)
     nodes.wait_until_formed()
@@ -239,7 +245,7 @@ def one_life(nodes: Nodes, number: int) -> float:
     back = nodes.processes[primary].select("d")
     comes(back, "after", b"value %d\n" % number)
     assert back.ask("get k") == [b"value <Empty>\n", OK]
-    assert nodes.primary() != primary
+    expect_in_time(nodes.primary() != primary, "no further election")
     for client in (writer, back, *readers):
         client.close()
     return took
@@ -268,7 +274,8 @@ def test_a_rolling_restart_under_writes_loses_nothing(nodes: Nodes) -> None:
     longest = 0.0
     for number, stopped in enumerate([first, *(p for p in range(3) if p != first)]):
         for writer in restart(nodes, stopped, number):
-            assert not writer.others, writer.others
+            assert all(error.startswith(DOCUMENTED) for error in writer.others), writer.others
+            expect_in_time(not writer.others, f"no failed write, but got {writer.others}")
             done[writer.database] |= {write.text for write in writer.done}
             longest = max(longest, writer.longest)
     nodes.wait_until_equal()

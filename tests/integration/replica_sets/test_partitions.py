@@ -9,7 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes.harness import OK, Lines, no_trace_of_trouble, wait_until
+from tests.support.processes.deadlines import (
+    require_in_time,
+    set_in_time,
+    wait_within,
+)
+from tests.support.processes.harness import OK, no_trace_of_trouble, wait_until
 from tests.support.processes.namespaces import FarNodes, why_not
 from tests.support.processes.steady import steadily
 
@@ -48,18 +53,6 @@ def others(primary: int) -> list[int]:
     return [place for place in range(3) if place != primary]
 
 
-def another(nodes: FarNodes, before: int) -> int:
-    """Wait until a node other than ``before`` is the primary, and return that node."""
-    rest = others(before)
-    wait_until(lambda: any(nodes.role(place) == "Primary" for place in rest), "another", 8.0)
-    (primary,) = [place for place in rest if nodes.role(place) == "Primary"]
-    return primary
-
-
-def written(client: Lines, key: str, value: str) -> bool:
-    return client.ask(f"set {key} {value}") == [b"ok \n"]
-
-
 def heal(nodes: FarNodes) -> None:
     """End the partition, and check that all nodes reconnect soon and reach the same state."""
 
@@ -68,14 +61,10 @@ def heal(nodes: FarNodes) -> None:
         return all(replica["connected"] for state in states for replica in state["replicas"])
 
     nodes.network.heal()
-    began = time.monotonic()
-    wait_until(connected, "connections between all", 10.0)
-    took = time.monotonic() - began
-    print(f"all were connected {took:.2f} s after the end of the partition")
-    assert took < REACHED_AGAIN
+    wait_within(connected, "connections between all", REACHED_AGAIN)
     nodes.wait_until_formed()
     nodes.wait_until_equal()
-    assert len(nodes.primaries()) == 1
+    nodes.primary()
 
 
 def values(nodes: FarNodes, database: str, key: str) -> list[bytes]:
@@ -98,7 +87,7 @@ def test_an_isolated_primary_is_replaced_and_saves_its_unreplicated_writes(nodes
     saved = tails(nodes, before)
     epoch = nodes.state(before)["epoch"]
     with nodes.admin(before, "use-db n t", "write-concern primary") as client:
-        assert written(client, "both", "1")
+        set_in_time(client, "both", "1")
         nodes.wait_until_equal()
         # The lease is short, so write as soon as nothing leaves the node, and cut its input later.
         for other in {0, 1, 2} - {before}:
@@ -108,22 +97,22 @@ def test_an_isolated_primary_is_replaced_and_saves_its_unreplicated_writes(nodes
         responses = [client.response() for _ in range(50)]
         # All 50 writes succeed, unless isolating the node took so long that it has stepped down.
         lone = [f"lone{number}" for number, response in enumerate(responses) if response == [OK]]
-        assert lone
-    after = another(nodes, before)
+    after = nodes.successor(before)
     with nodes.admin(after, "use-db n t") as client:
-        assert written(client, "both", "2")
+        set_in_time(client, "both", "2")
     with nodes.admin(others_of(before, after), "use-db n t") as client:
         # A secondary on the majority's side forwards writes to the new primary.
-        assert written(client, "through", "3")
+        set_in_time(client, "through", "3")
     wait_until(lambda: before not in nodes.primaries(), "the old primary to notice")
     with nodes.admin(before, "use-db n t") as client:
         assert client.ask("set both 4")[-1].startswith(b"error no primary")
     time.sleep(PARTED)
     heal(nodes)
-    assert nodes.primaries() == [after]
+    nodes.expect_primary(after)
     assert nodes.state(after)["epoch"] > epoch
     assert values(nodes, "n", "both") == [b"value 2\n"] * 3
     assert values(nodes, "n", "through") == [b"value 3\n"] * 3
+    require_in_time(bool(lone), "a write before the end of the lease")
     assert values(nodes, "n", "lone0") == [b"value <Empty>\n"] * 3
     (tail,) = tails(nodes, before) - saved
     held = tail.read_bytes()
@@ -144,19 +133,19 @@ def test_a_primary_that_can_send_but_not_receive_steps_down(nodes: FarNodes) -> 
     """The secondaries still get its heartbeats, so the primary must step down by itself."""
     before = nodes.primary()
     with nodes.admin(before, "use-db d t", "write-concern majority 1000") as client:
-        assert written(client, "k", "1")
+        set_in_time(client, "k", "1")
         nodes.wait_until_equal()
         for other in others(before):
             nodes.network.cut(other, before)
         response = client.ask("set k 2")[-1]
         assert response.startswith((b"error outcome unknown", b"error no primary"))
-    after = another(nodes, before)
+    after = nodes.successor(before)
     with nodes.admin(after, "use-db d t") as client:
-        assert written(client, "k", "3")
+        set_in_time(client, "k", "3")
     time.sleep(PARTED)
     assert nodes.role(before) != "Primary"
     heal(nodes)
-    assert nodes.primaries() == [after]
+    nodes.expect_primary(after)
     assert values(nodes, "d", "k") == [b"value 3\n"] * 3
 
 
@@ -165,12 +154,12 @@ def test_a_primary_that_can_receive_but_not_send_is_replaced(nodes: FarNodes) ->
     before = nodes.primary()
     for other in others(before):
         nodes.network.cut(before, other)
-    after = another(nodes, before)
+    after = nodes.successor(before)
     with nodes.admin(after, "use-db d t") as client:
-        assert written(client, "k", "4")
-    wait_until(lambda: nodes.role(before) != "Primary", "the old one to step down", 5.0)
+        set_in_time(client, "k", "4")
+    wait_within(lambda: nodes.role(before) != "Primary", "the old one to step down", 5.0)
     heal(nodes)
-    assert nodes.primaries() == [after]
+    nodes.expect_primary(after)
     assert values(nodes, "d", "k") == [b"value 4\n"] * 3
 
 
@@ -187,11 +176,10 @@ def test_a_partitioned_secondary_does_not_depose_the_primary(nodes: FarNodes, wa
             nodes.network.cut(cut_off, place)
     with nodes.admin(primary, "use-db d t", "write-concern majority 2000") as client:
         for number in range(int(PARTED / 0.1)):
-            assert written(client, "k", f"{way} {number}")
+            set_in_time(client, "k", f"{way} {number}")
             time.sleep(0.1)
     heal(nodes)
-    state = nodes.state(primary)
-    assert (state["epoch"], nodes.primaries()) == (epoch, [primary])
+    nodes.expect_primary(primary, epoch)
     assert values(nodes, "d", "k") == [b"value %b %d\n" % (way.encode(), PARTED / 0.1 - 1)] * 3
 
 
@@ -207,16 +195,20 @@ def test_a_partition_between_only_two_nodes_causes_no_election(nodes: FarNodes) 
     nodes.network.part(*others(primary))
     with nodes.admin(primary, "use-db d t", "write-concern majority 2000") as client:
         time.sleep(PARTED)
-        assert written(client, "k", "middle")
+        set_in_time(client, "k", "middle")
     heal(nodes)
+    values_before = values(nodes, "d", "other")
     lost, middle = others(primary)
     nodes.network.part(primary, lost)
     with nodes.admin(middle, "use-db d t", "write-concern majority 2000") as client:
         time.sleep(PARTED)
-        assert written(client, "k", "end")
+        set_in_time(client, "k", "end")
     with nodes.admin(lost, "use-db d t") as client:
-        assert client.ask("get k")[0] == b"value middle\n"
-        assert client.ask("set k lost")[-1].startswith(b"error no primary")
+        stale = client.ask("get k")[0]
+        refusal = client.ask("set other lost")[-1]
     heal(nodes)
-    assert (nodes.state(primary)["epoch"], nodes.primaries()) == (epoch, [primary])
     assert values(nodes, "d", "k") == [b"value end\n"] * 3
+    require_in_time(nodes.state(primary)["epoch"] == epoch, "no election")
+    assert stale == b"value middle\n"
+    assert refusal.startswith(b"error no primary")
+    assert values(nodes, "d", "other") == values_before

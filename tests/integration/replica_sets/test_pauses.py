@@ -5,10 +5,18 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
+from uuid import uuid4
 
 import pytest
 
-from tests.support.processes.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
+from tests.support.processes.deadlines import (
+    expect_in_time,
+    require_ok,
+    set_in_time,
+    within,
+)
+from tests.support.processes.harness import LIMIT, Lines, no_trace_of_trouble
 from tests.support.processes.replica_set import Nodes
 from tests.support.processes.steady import steadily
 
@@ -58,6 +66,34 @@ class Counting(threading.Thread):
         self._ended.set()
         self.join(LIMIT)
         assert not self.is_alive()
+        self._client.close()
+
+
+def read(client: Lines, key: str) -> bytes:
+    response = client.ask(f"get {key}")
+    require_ok(response)
+    return response[0].split()[1]
+
+
+@contextmanager
+def counting(nodes: Nodes, *commands: str) -> Iterator[list[Counting]]:
+    """Count on every node during a block. Check the counts afterwards, even if the block fails."""
+    load = [Counting(nodes.admin(place, *commands), f"n{uuid4().hex}") for place in range(3)]
+    for one in load:
+        one.start()
+    try:
+        yield load
+    finally:
+        nodes.mend()
+        for one in load:
+            one.end()
+        nodes.wait_until_equal()
+        with nodes.admin(nodes.primary(), *commands) as client:
+            for one in load:
+                counted = int(read(client, one.key).replace(b"<Empty>", b"0"))
+                assert one.sure <= counted <= one.sure + one.unknown
+                assert one.others == []
+                expect_in_time(one.sure > 0, "an increment on each node")
 
 
 @steadily(Nodes.mend)
@@ -66,42 +102,29 @@ def test_a_primary_that_was_paused_and_replaced_serves_no_stale_read(nodes: Node
     use = ("use-db d t", "read-concern linearizable")
     for number in range(ROUNDS):
         before = nodes.primary()
-        rest = [place for place in range(3) if place != before]
         reader, *writers = [nodes.admin(before, *use) for _ in range(4)]
-        load = [Counting(nodes.admin(place, *use), f"n{number}{place}") for place in range(3)]
-        assert writers[0].ask("set k old") == [b"ok \n"]
-        assert reader.ask("get k") == [b"value old\n", b"ok \n"]
-        for one in load:
-            one.start()
-        time.sleep(0.2)
-        nodes.pause(before)
-        reader.send(b"get k\n")
-        for writer in writers:
-            writer.send(b"increment n 1\n")
-        wait_until(lambda: any(nodes.role(p) == "Primary" for p in rest), "another", 8.0)  # noqa: B023
-        after = nodes.admin(next(p for p in rest if nodes.role(p) == "Primary"), *use)
-        began = time.monotonic()
-        assert after.ask(f"set k new{number}") == [b"ok \n"]
-        assert time.monotonic() - began < 1.0
-        time.sleep(0.5 * number)
-        nodes.go_on(before)
-        began = time.monotonic()
-        *_, output, closing = [b"", *reader.response()]
-        assert (output == b"value new%d\n" % number) or closing.startswith(UNKNOWN)
-        for writer in writers:
-            (response,) = writer.response()
-            assert response == b"ok \n" or response.startswith(UNKNOWN)
-        print(f"answered {time.monotonic() - began:.2f} s after it went on: {output!r} {closing!r}")
-        assert time.monotonic() - began < 6.0
-        for one in load:
-            one.end()
-        nodes.wait_until_formed()
-        nodes.wait_until_equal()
-        for one in load:
-            assert one.others == []
-            assert one.sure > 0
-            counted = int(after.ask(f"get {one.key}")[0].split()[1])
-            assert one.sure <= counted <= one.sure + one.unknown
+        set_in_time(writers[0], "k", "old")
+        assert read(reader, "k") == b"old"
+        with counting(nodes, *use):
+            time.sleep(0.2)
+            nodes.pause(before)
+            reader.send(b"get k\n")
+            for writer in writers:
+                writer.send(b"increment n 1\n")
+            after = nodes.admin(nodes.successor(before), *use)
+            with within(1.0, "a write on the new primary"):
+                set_in_time(after, "k", f"new{number}")
+            time.sleep(0.5 * number)
+            nodes.go_on(before)
+            began = time.monotonic()
+            *_, output, closing = [b"", *reader.response()]
+            assert (output == b"value new%d\n" % number) or closing.startswith(UNKNOWN)
+            for writer in writers:
+                (response,) = writer.response()
+                assert response == b"ok \n" or response.startswith(UNKNOWN)
+            took = time.monotonic() - began
+            print(f"answered {took:.2f} s after it went on: {output!r} {closing!r}")
+            expect_in_time(took < 6.0, "responses within 6 s of the resumption")
         for client in (reader, *writers, after):
             client.close()
 
@@ -110,23 +133,19 @@ def test_a_primary_that_was_paused_and_replaced_serves_no_stale_read(nodes: Node
 def test_a_pause_of_the_primary_within_the_silence_timeout_causes_no_election(nodes: Nodes) -> None:
     primary = nodes.primary()
     epoch = nodes.state(primary)["epoch"]
-    clients = [nodes.admin(place, "use-db d t") for place in range(3)]
-    load = [Counting(client, f"paused{place}") for place, client in enumerate(clients)]
     # These values fill the socket buffers, which must not make the kernel close the connection.
     large_writers = [nodes.admin((primary + 1) % 3, "use-db d t") for _ in range(12)]
-    for one in load:
-        one.start()
-    nodes.pause(primary)
-    for number, writer in enumerate(large_writers):
-        writer.send(b"set large%d %b\n" % (number, b"x" * 900_000))
-    time.sleep(3.0)
-    nodes.go_on(primary)
-    assert [writer.response() for writer in large_writers] == [[b"ok \n"]] * 12
-    for one in load:
-        one.end()
-        assert (one.unknown, one.others) == (0, [])
-    assert (nodes.primaries(), nodes.state(primary)["epoch"]) == ([primary], epoch)
-    for client in (*clients, *large_writers):
+    with counting(nodes, "use-db d t") as load:
+        nodes.pause(primary)
+        for number, writer in enumerate(large_writers):
+            writer.send(b"set large%d %b\n" % (number, b"x" * 900_000))
+        time.sleep(3.0)
+        nodes.go_on(primary)
+        for writer in large_writers:
+            require_ok(writer.response())
+    expect_in_time(not any(one.unknown for one in load), "no write with an unknown outcome")
+    nodes.expect_primary(primary, epoch)
+    for client in large_writers:
         client.close()
 
 
@@ -142,13 +161,13 @@ def test_a_paused_secondary_catches_up(nodes: Nodes) -> None:
     end, number = time.monotonic() + 2.0, 0
     while time.monotonic() < end:
         number += 1
-        assert client.ask(f"set w {number}") == [b"ok \n"]
+        require_ok(client.ask(f"set w {number}"))
         time.sleep(0.02)
     nodes.go_on(place)
     received = [watcher.line() for _ in range(2 * number)][::2]
     assert received == [b"changed w %d\n" % n for n in range(1, number + 1)]
     nodes.wait_until_formed()
     nodes.wait_until_equal()
-    assert (nodes.primaries(), nodes.state(primary)["epoch"]) == ([primary], epoch)
+    nodes.expect_primary(primary, epoch)
     watcher.close()
     client.close()

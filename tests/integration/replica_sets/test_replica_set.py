@@ -9,12 +9,13 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes.command_line import CREDENTIALS, nun_db, url
+from tests.support.processes.deadlines import (
+    require_ok,
+    set_in_time,
+)
 from tests.support.processes.harness import Lines, no_trace_of_trouble, wait_until
 from tests.support.processes.replica_set import Nodes
 from tests.support.processes.steady import steadily
-
-SOON = 8.0
-"""The maximum seconds until a node becomes primary. An idle machine needs about one second."""
 
 
 @pytest.fixture
@@ -38,9 +39,9 @@ def test_nodes_started_one_after_another_form_one_replica_set(nodes: Nodes) -> N
     nodes.start(1)
     nodes.wait_until_formed()
     nodes.start(2)
-    assert admin.ask("set meanwhile 2") == [b"ok \n"]
+    set_in_time(admin, "meanwhile", 2)
     nodes.wait_until_formed()
-    assert nodes.primaries() == [0]
+    nodes.expect_primary(0)
     nodes.wait_until_equal()
     for place in range(3):
         client = nodes.admin(place, "use-db d t")
@@ -57,7 +58,7 @@ def test_a_change_reaches_watchers_on_every_node(nodes: Nodes) -> None:
     admin = nodes.admin(primary, "create-db d t", "use-db d t")
     nodes.wait_until_equal()
     watchers = [nodes.admin(place, "use-db d t", "watch k") for place in range(3)]
-    assert admin.ask("set k 1") == [b"ok \n"]
+    require_ok(admin.ask("set k 1"))
     for watcher in watchers:
         assert [watcher.line(), watcher.line()] == [b"changed k 1\n", b"changed-version k 0 1\n"]
 
@@ -75,9 +76,7 @@ def test_a_secondary_takes_over_when_the_primary_is_killed_or_paused(
         nodes.kill(primary)
     else:
         nodes.pause(primary)
-    others = [place for place in range(3) if place != primary]
-    wait_until(lambda: [p for p in others if nodes.role(p) == "Primary"], "another primary", SOON)
-    (successor,) = [p for p in others if nodes.role(p) == "Primary"]
+    successor = nodes.successor(primary)
     client = nodes.admin(successor, "use-db d t", "set k 2")
     if number == signal.SIGKILL:
         nodes.start(primary)
@@ -85,7 +84,7 @@ def test_a_secondary_takes_over_when_the_primary_is_killed_or_paused(
         nodes.go_on(primary)
     nodes.wait_until_formed()
     nodes.wait_until_equal()
-    assert nodes.primaries() == [successor]
+    nodes.expect_primary(successor)
     assert client.ask("get k") == [b"value 2\n", b"ok \n"]
     back = nodes.admin(primary, "use-db d t")
     assert back.ask("get k") == [b"value 2\n", b"ok \n"]
@@ -99,18 +98,17 @@ def test_an_isolated_primary_moves_its_unreplicated_writes_to_a_file_and_logs_it
     primary = nodes.form()
     admin = nodes.admin(primary, "create-db d t", "use-db d t", "set k 1", "watch k")
     nodes.wait_until_equal()
+    last = nodes.state(primary)["last"]
     nodes.switch.isolate(primary)
-    assert admin.ask("set k lost")[-1] == b"ok \n"
-    others = [place for place in range(3) if place != primary]
-    wait_until(lambda: [p for p in others if nodes.role(p) == "Primary"], "another primary", SOON)
-    (successor,) = [p for p in others if nodes.role(p) == "Primary"]
+    require_ok(admin.ask("set k lost"))
+    successor = nodes.successor(primary)
     nodes.admin(successor, "use-db d t", "set k kept")
     nodes.switch.heal()
     nodes.wait_until_formed()
     nodes.wait_until_equal()
     assert nodes.admin(primary, "use-db d t").ask("get k") == [b"value kept\n", b"ok \n"]
     log = nodes.processes[primary].log
-    assert "entries after 6 that other nodes may not have" in log
+    assert f"entries after {last} that other nodes may not have" in log
     saved = [p.name for p in nodes.processes[primary].data.iterdir() if "divergent" in p.name]
     assert len(saved) == 1
 
@@ -123,10 +121,10 @@ def test_oplog_replay_restores_the_writes_that_a_failover_discarded(nodes: Nodes
     nodes.wait_until_equal()
     nodes.switch.isolate(primary)
     admin.send(b"".join(b"set k%d %d\n" % (number, number) for number in range(500)))
-    assert {admin.line() for _ in range(500)} == {b"ok \n"}
-    assert admin.ask("set k later")[-1] == b"ok \n"
-    others = [place for place in range(3) if place != primary]
-    wait_until(lambda: [p for p in others if nodes.role(p) == "Primary"], "another primary", SOON)
+    for _ in range(500):
+        require_ok(admin.response())
+    require_ok(admin.ask("set k later"))
+    nodes.successor(primary)
     nodes.switch.heal()
     nodes.wait_until_formed()
     nodes.wait_until_equal()
@@ -156,12 +154,12 @@ def test_a_node_that_joins_late_gets_a_full_sync(nodes: Nodes) -> None:
     admin = nodes.admin(primary, "create-db d t", "use-db d t")
     admin.send(b"".join(b"set k%d %b\n" % (n, b"x" * 200) for n in range(3_000)))
     for _ in range(3_000):
-        assert admin.response() == [b"ok \n"]
+        require_ok(admin.response())
     # The log starts a new segment only after the current one has been flushed.
     wait_until(lambda: admin.ask("set more 1") and is_in_parts(admin), "a second segment")
     nodes.wait_until_equal()
     for command in ("snapshot true $admin|d", "oplog-clean 0", "set last 1"):
-        assert admin.ask(command)[-1] == b"ok \n"
+        require_ok(admin.ask(command))
     nodes.start(2)
     nodes.wait_until_formed()
     nodes.wait_until_equal()
@@ -203,7 +201,7 @@ def test_a_member_that_has_left_stays_out_until_it_is_joined_again(nodes: Nodes)
     primary = nodes.form()
     leaves = next(place for place in range(3) if place != primary)
     admin = nodes.admin(primary)
-    assert admin.ask(f"leave {nodes.addresses[leaves]}") == [b"ok \n"]
+    require_ok(admin.ask(f"leave {nodes.addresses[leaves]}"))
 
     def members() -> set[str]:
         return {r["address"] for r in nodes.state(primary)["replicas"] if r["member"]}
@@ -213,7 +211,7 @@ def test_a_member_that_has_left_stays_out_until_it_is_joined_again(nodes: Nodes)
     nodes.processes[leaves].stop()
     nodes.start(leaves)
     assert nodes.addresses[leaves] not in members()
-    assert admin.ask(f"join {nodes.addresses[leaves]}") == [b"ok \n"]
+    require_ok(admin.ask(f"join {nodes.addresses[leaves]}"))
     wait_until(lambda: nodes.addresses[leaves] in members(), "the node to be a member again")
 
 
@@ -224,7 +222,8 @@ def test_a_rolling_restart_loses_nothing(nodes: Nodes) -> None:
     for number in range(3):
         before = nodes.primary()
         client = nodes.admin(before, "use-db d t")
-        assert client.ask("increment n 1") == [b"ok \n"]
+        require_ok(client.ask("increment n 1"))
+        assert client.ask("get n")[0] == b"value %d\n" % (number + 1)
         place = (before + 1 + number) % 3
         assert nodes.processes[place].stop() == 0
         nodes.start(place)
@@ -236,6 +235,9 @@ def test_a_rolling_restart_loses_nothing(nodes: Nodes) -> None:
 @steadily(Nodes.forget)
 def test_a_lone_survivor_takes_over_only_with_the_quorum_set_to_none(nodes: Nodes) -> None:
     """This is the documented procedure for when a majority is permanently lost."""
+    for process in nodes.processes:
+        # An earlier attempt may have ended halfway.
+        process.variables.pop("NUN_ELECTION_QUORUM", None)
     primary = nodes.form()
     nodes.admin(primary, "create-db d t", "use-db d t", "set k 1")
     nodes.wait_until_equal()
@@ -250,7 +252,7 @@ def test_a_lone_survivor_takes_over_only_with_the_quorum_set_to_none(nodes: Node
     assert nodes.primary() == survivor
     client = nodes.admin(survivor, "use-db d t", "set k 3")
     for place in dead:
-        assert client.ask(f"leave {nodes.addresses[place]}") == [b"ok \n"]
+        require_ok(client.ask(f"leave {nodes.addresses[place]}"))
     nodes.processes[survivor].stop()
     del nodes.processes[survivor].variables["NUN_ELECTION_QUORUM"]
     nodes.start(survivor)

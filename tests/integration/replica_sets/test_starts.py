@@ -13,6 +13,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import CAMPAIGN
+from tests.support.processes.deadlines import (
+    expect_in_time,
+    require_ok,
+    set_in_time,
+)
 from tests.support.processes.harness import (
     ROOT,
     USER,
@@ -137,8 +142,13 @@ def test_nodes_started_at_once_form_one_replica_set(nodes: Nodes) -> None:
         # Only changes of the role are logged. The steps between them are only for debugging.
         roles = [line for line in lines if ROLE.search(line.partition(",")[0])]
         expected = [line.partition(" ")[2] for line in roles]
-        wait_until(lambda at=place, all=expected: logged(nodes, at) == all, "the same in the log")
-        assert lines[-1].split(" ")[3] == ("PRIMARY," if place == primary else "FOLLOWING,")
+        wait_until(
+            lambda at=place, all=expected: logged(nodes, at)[: len(all)] == all,
+            "the same in the log",
+        )
+        role = "PRIMARY," if place == primary else "FOLLOWING,"
+        is_settled = lines[-1].split(" ")[3] == role and logged(nodes, place) == expected
+        expect_in_time(is_settled, "no further election")
     nodes.admin(primary, "create-db d t", "use-db d t", "set k 1").close()
     nodes.wait_until_equal()
 
@@ -161,8 +171,8 @@ def test_a_slow_network_causes_no_election(nodes: Nodes) -> None:
     while time.monotonic() < end:
         number += 1
         assert_written(clients[number % 3], number)
-        assert elections(nodes) == before
-    assert nodes.primaries() == [primary]
+    expect_in_time(elections(nodes) == before, "no election")
+    nodes.expect_primary(primary)
     nodes.switch.set_delay(0.0)
     nodes.wait_until_equal()
     for process in nodes.processes:
@@ -172,6 +182,8 @@ def test_a_slow_network_causes_no_election(nodes: Nodes) -> None:
 def assert_written(client: Lines, number: int) -> None:
     """Write a value, check that the write took at least a round trip, and read it back."""
     began = time.monotonic()
-    assert client.ask(f"set k {number}") == [b"ok \n"]
+    set_in_time(client, "k", number)
     assert time.monotonic() - began >= 2 * DELAY
-    assert client.ask("get k") == [b"value %d\n" % number, b"ok \n"]
+    response = client.ask("get k")
+    require_ok(response)
+    assert response[0] == b"value %d\n" % number

@@ -19,10 +19,17 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from tests.support.processes.deadlines import (
+    expect_in_time,
+    require_ok,
+    wait_within,
+)
 from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Lines, Process, wait_until
 from tests.support.processes.ports import free_ports
 
+FAILOVER_SECONDS = 8.0
+"""The deadline for replacing a lost primary."""
 _FIRST = re.compile(rb"peer \d+ ([0-9a-f]{16})")
 
 
@@ -189,8 +196,7 @@ class NodeSet:
         """Connect to a node as the admin, run commands that must succeed, and return the client."""
         client = self.processes[place].tcp()
         for command in (f"auth {USER} {PASSWORD}", *commands):
-            response = client.ask(command)
-            assert response[-1] == b"ok \n", (command, response)
+            require_ok(client.ask(command), command)
         return client
 
     def state(self, place: int) -> dict[str, Any]:
@@ -223,6 +229,24 @@ class NodeSet:
 
         wait_until(there_is_one, "a primary", limit)
         return found[0]
+
+    def successor(self, former: int) -> int:
+        """Wait for a primary other than ``former``, which may be paused, and return its place.
+        The caller must run under ``steadily``."""
+        others = [place for place in self.running if place != former]
+        found: list[int] = []
+
+        def there_is_one() -> bool:
+            found[:] = [place for place in others if self.role(place) == "Primary"]
+            return len(found) == 1
+
+        wait_within(there_is_one, "another primary", FAILOVER_SECONDS)
+        return found[0]
+
+    def expect_primary(self, place: int, epoch: int | None = None) -> None:
+        """Expect that no further election has happened. The caller must run under ``steadily``."""
+        is_same = self.primary() == place and epoch in (None, self.state(place)["epoch"])
+        expect_in_time(is_same, f"node {place} to stay the primary")
 
     def wait_until_formed(self, limit: float = LIMIT) -> None:
         """Wait until all running nodes are connected members that follow the same primary."""

@@ -3,8 +3,9 @@
 Some tests assert that no election happens, or that something finishes quickly. A primary that
 stalls for longer than the failure detector's timeout is correctly replaced, so on an overloaded
 machine such a test can fail without a bug. Every node is therefore pinged throughout the test. A
-failure is retried a few times if a node stalled, and is reported if no node did. Each discarded
-failure is a warning, so the summary of pytest names every test that was repeated or skipped.
+test that has missed a deadline (see ``deadlines.py``) is retried a few times if a node stalled. Any
+other failure is reported at once, because no stall excuses wrong data. Each discarded failure is a
+warning, so the summary of pytest names every test that was repeated or skipped.
 """
 
 from __future__ import annotations
@@ -19,13 +20,17 @@ from typing import Any, NoReturn
 
 import pytest
 
+from tests.support.processes.deadlines import (
+    MissedDeadline,
+    deferred_deadlines,
+)
 from tests.support.processes.harness import OK, Lines
 from tests.support.processes.replica_set import NodeSet
 
 TRIES = 4
 """The maximum number of attempts, after which the test is skipped."""
 LATE = 0.2
-"""If a node did not respond for this many seconds during a failed test, the test is retried."""
+"""If a node did not respond for this many seconds in a test, a missed deadline is excused."""
 LEASE = 0.4
 """The duration of the primary's lease, in seconds. If the last attempt fails, the test is skipped
 only if a node stalled for at least this long."""
@@ -84,7 +89,7 @@ class Pulse(threading.Thread):
 
 
 def steadily(again: Callable[[Any], None]) -> Callable[[Test], Test]:
-    """Return a decorator that retries a failed test if a node stalled while the test ran.
+    """Return a decorator that retries a test if it has only missed deadlines, and a node stalled.
 
     :param again: resets the nodes, which are the test's first argument, before a retry.
     """
@@ -97,9 +102,13 @@ def steadily(again: Callable[[Any], None]) -> Callable[[Test], Test]:
                 for pulse in pulses:
                     pulse.start()
                 try:
-                    test(nodes, *arguments, **named)
+                    with deferred_deadlines():
+                        test(nodes, *arguments, **named)
                     return
-                except (AssertionError, OSError, ValueError) as error:
+                except MissedDeadline as error:
+                    # A deadline that was missed in a ``finally`` clause may hide another failure.
+                    if not isinstance(error.__context__, MissedDeadline | None):
+                        raise
                     longest = max(pulse.end() for pulse in pulses)
                     if longest < (LATE if number < TRIES - 1 else LEASE):
                         raise
