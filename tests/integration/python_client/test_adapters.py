@@ -112,7 +112,7 @@ async def test_a_slow_handshake_causes_a_health_check(
     monkeypatch.setattr(client_connection, "SLOW_OPEN_SECONDS", 0.0)
     monkeypatch.setattr(client_connection.ReconnectingSession, "opened", lambda _: None)
 
-    def note_alive(core: client_connection.ReconnectingSession, _: int) -> None:
+    def note_alive(core: client_connection.ReconnectingSession, *_: object) -> None:
         is_alive.set()
         core.close()
 
