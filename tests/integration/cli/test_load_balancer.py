@@ -102,7 +102,7 @@ COMMANDS = [
     ("drop-db -d other --yes", 0, "Dropped"),
 ]
 CONTACT_NO_URL = {"init", "dev", "types", "pack", "serve", "domain", "accounts", "start"}
-CONTACT_NO_URL |= {"restore-server", "help", "completion"}
+CONTACT_NO_URL |= {"restore-server", "accept-loss", "help", "completion"}
 
 
 class Balanced(NamedTuple):
