@@ -69,6 +69,9 @@ class Cluster:
         self.invariants = Invariants(self.nodes)
         if plan.has_engine:
             self.engine = MemoryEngine(self.clock, self.rng("engine"))
+            # A marker without a loss stops the replica set, and so fails the run. With a loss, the
+            # marker would spare the nodes the rewritten logs that they must withstand.
+            self.engine.has_loss_marker = "engine-forgets" not in plan.faults
             self.invariants = EngineInvariants(self.nodes, self.engine.log(plan.config.set_name))
         self.former: list[SimulatedNode] = []
         seed_addresses = [address_of(place) for place in range(1, plan.nodes + 1)]

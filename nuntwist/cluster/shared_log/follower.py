@@ -187,8 +187,10 @@ class Follower:
             self._is_in_doubt = False
             return True
         result = await self._log.read(self.number - 1, 1)
-        if not result.entries:
+        if result.last < self.number:
             raise self._shortfall(result.last)
+        if not result.entries:
+            raise EngineUnavailable(f"it does not return its entry {self.number}")
         number, data = result.entries[0]
         is_there = number == self.number and decode(data, EngineEntry) is not None
         if is_there and checksum_of(data) != self._checksum:
