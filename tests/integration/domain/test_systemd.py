@@ -221,8 +221,10 @@ def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machin
         token = install(first)
         assert describe(first) == {"version": None, "variables": variables}
         sign_in_and_write(first)
+        first.run("systemctl kill --signal=STOP accounts")
         deploy_and_roll_back(first)
         refuse_bad_releases(first)
+        wait_for(first, f"{CURL} --max-time 2 -o /dev/null {ORIGIN}/accounts/keys 2>/dev/null")
         # Installing again, as an upgrade does, keeps the settings and thus the limit for data.
         settings = "/etc/nuntwist/nuntwist.env"
         assert first.run(f"grep RESERVE {settings}") == "NUN_RESERVE_MEMORY_FOR=caddy,accounts"
@@ -230,6 +232,7 @@ def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machin
         assert "Set NUN_RESERVE_MEMORY_FOR" in first.run("/srv/app/v1/.domain/install 2>&1")
         first.run("diff -r {/etc,.}/nuntwist")
         stop_during_a_job(first)
+        assert first.run("journalctl -u accounts | grep -c 'Watchdog timeout'") == "1"
         first.run("journalctl | grep exported-secret", status=1)
     with first:
         check_site(first, token)
