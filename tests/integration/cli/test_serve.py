@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import re
 import shutil
@@ -25,13 +24,13 @@ from nuntwist.client import Admin, connect
 from tests.support.browsers.domain import Mail, served
 from tests.support.documents import ROOT
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
+from tests.support.processes.namespaces import private_network
 from tests.support.processes.ports import free_ports
 from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
 from tests.support.servers.debian import debian_root, require_containers, wheelhouse
 
 NUN_DB = (sys.executable, "-m", "nuntwist.cli")
 SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "ACCOUNTS_ORIGIN": ORIGIN}
-CLONE_NEWNET = 0x40000000
 RULES = """
 [keys.event]
 read = "signed-in"
@@ -307,19 +306,6 @@ def podman(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
     yield command
     run(*command, "rm", "--all", "--force")
     shutil.rmtree(state)
-
-
-@contextmanager
-def private_network() -> Iterator[None]:
-    """Give this thread and what it starts only a loopback interface, with all ports free."""
-    libc = ctypes.CDLL(None)
-    with open("/proc/thread-self/ns/net") as original:
-        assert libc.unshare(CLONE_NEWNET) == 0
-        try:
-            run("ip", "link", "set", "lo", "up")
-            yield
-        finally:
-            assert libc.setns(original.fileno(), CLONE_NEWNET) == 0
 
 
 def test_the_generated_image_serves_everything_on_one_port_and_restores_its_backup(

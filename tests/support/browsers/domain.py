@@ -75,13 +75,13 @@ def caddy(
 
 
 @contextmanager
-def served(handler: type[StreamRequestHandler]) -> Iterator[str]:
+def served(handler: type[StreamRequestHandler], host: str = "127.0.0.1") -> Iterator[str]:
     """Run a threaded TCP server with this request handler, and yield its ``host:port``."""
-    with ThreadingTCPServer(("127.0.0.1", 0), handler) as server:
+    with ThreadingTCPServer((host, 0), handler) as server:
         server.daemon_threads = True
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
-            yield f"127.0.0.1:{server.server_address[1]}"
+            yield f"{host}:{server.server_address[1]}"
         finally:
             server.shutdown()
 

@@ -14,18 +14,21 @@ can delete whatever a killed run has left behind.
 
 from __future__ import annotations
 
+import ctypes
 import functools
 import os
 import re
 import shutil
 import subprocess
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests.support.processes.harness import LIMIT, Process
 from tests.support.processes.replica_set import NodeSet
 
 PORT = 3014
+CLONE_NEWNET = 0x40000000
 _OURS = re.compile(r"\bnun-?(\d+)(?:-\d+)?\b")
 
 
@@ -49,7 +52,10 @@ def why_not() -> str | None:
         if shutil.which(program) is None:
             return f"there is no {program} here (Debian: {package})"
     try:
-        Network(1).close()
+        _run("unshare", "--net", "true")
+        # A new interface outside a private network would abort the requests of a running Chromium.
+        with private_network():
+            Network(1).close()
     except CannotRun as error:
         return f"this system has no network namespaces: {error}"
     return None
@@ -64,11 +70,31 @@ def sweep() -> None:
                     _run("ip", kind, "delete", found[0])
 
 
+@contextmanager
+def _restored_namespace() -> Iterator[None]:
+    """Return this thread to its current network namespace when the block ends."""
+    with open("/proc/thread-self/ns/net") as original:
+        try:
+            yield
+        finally:
+            assert ctypes.CDLL(None).setns(original.fileno(), CLONE_NEWNET) == 0
+
+
+@contextmanager
+def private_network() -> Iterator[None]:
+    """Give this thread and what it starts only a loopback interface, with all ports free."""
+    with _restored_namespace():
+        assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0
+        _run("ip", "link", "set", "lo", "up")
+        yield
+
+
 class Network:
     """Several network namespaces that are connected by one bridge.
 
     :ivar names: the names of the namespaces.
     :ivar hosts: the IP address of each namespace.
+    :ivar bridge_address: the IP address at which the namespaces reach the tests.
     """
 
     def __init__(self, size: int) -> None:
@@ -82,9 +108,10 @@ class Network:
         nets = [(me + n) % 256 for n in range(256)]
         net = next(f"198.18.{n}" for n in nets if str(n) not in taken)
         self.hosts = [f"{net}.{place + 1}" for place in range(size)]
+        self.bridge_address = f"{net}.254"
         try:
             _run("ip", "link", "add", self._bridge, "type", "bridge")
-            _run("ip", "address", "add", f"{net}.254/24", "dev", self._bridge)
+            _run("ip", "address", "add", f"{self.bridge_address}/24", "dev", self._bridge)
             _run("ip", "link", "set", self._bridge, "up")
             for place in range(size):
                 self._add(place)
@@ -117,6 +144,13 @@ class Network:
     def _iptables(self, place: int, *words: str) -> None:
         _run("ip", "netns", "exec", self.names[place], "iptables", "-w", *words)
 
+    @contextmanager
+    def inside(self, place: int) -> Iterator[None]:
+        """Move this thread to a host, so that the processes that it starts run there."""
+        with _restored_namespace(), open(f"/run/netns/{self.names[place]}") as namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
+            yield
+
     # -- faults --------------------------------------------------------------------------------
 
     def cut(self, sender: int, receiver: int) -> None:
@@ -134,10 +168,32 @@ class Network:
             if other != place:
                 self.part(place, other)
 
+    def silence(self, place: int) -> None:
+        """Drop all IP packets of a host, including those to and from the tests.
+
+        The host still responds to ARP. Otherwise its neighbours would soon get the error "no route
+        to host", which the network of a cloud does not send.
+        """
+        self._iptables(place, "-A", "OUTPUT", "-o", "eth0", "-j", "DROP")
+        self._iptables(place, "-A", "INPUT", "-i", "eth0", "-j", "DROP")
+
+    def signal(self, place: int, number: int) -> None:
+        """Send a signal to all processes of a host."""
+        signalled = {os.getpid()}
+        # A process may start a child just before it gets the signal.
+        while pids := self._pids(place) - signalled:
+            for pid in sorted(pids):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, number)
+            signalled |= pids
+
+    def _pids(self, place: int) -> set[int]:
+        return {int(pid) for pid in _run("ip", "netns", "pids", self.names[place]).split()}
+
     def heal(self) -> None:
         """Stop dropping packets."""
         for place in range(len(self.hosts)):
-            self._iptables(place, "-F", "INPUT")
+            self._iptables(place, "-F")
 
 
 class FarNodes(NodeSet):

@@ -24,7 +24,6 @@ PASSWORD = "s3cret-of-the-engine"
 WAITING = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 """A query for the sessions whose commits are waiting for a standby."""
 _SETTINGS = """
-listen_addresses = '127.0.0.1'
 unix_socket_directories = ''
 shared_buffers = 16MB
 dynamic_shared_memory_type = mmap
@@ -32,9 +31,9 @@ wal_keep_size = 256MB
 wal_retrieve_retry_interval = 100ms
 """
 _ACCESS = """
-host all postgres 127.0.0.1/32 trust
-host replication postgres 127.0.0.1/32 trust
-host all all 127.0.0.1/32 scram-sha-256
+host all postgres samenet trust
+host replication postgres samenet trust
+host all all samenet scram-sha-256
 """
 _POOLER = """
 [databases]
@@ -63,9 +62,9 @@ def program(name: str) -> str:
     return found
 
 
-def url_of(*ports: int, database: str = "nuntwist") -> str:
+def url_of(*ports: int, database: str = "nuntwist", host: str = "127.0.0.1") -> str:
     """Return the URL that connects to a database as the unprivileged role ``nuntwist``."""
-    hosts = ",".join(f"127.0.0.1:{port}" for port in ports)
+    hosts = ",".join(f"{host}:{port}" for port in ports)
     return f"postgresql://nuntwist:{PASSWORD}@{hosts}/{database}"
 
 
@@ -75,12 +74,16 @@ class Postgres:
 
     :param primary: if given, this server becomes a standby of that server.
     :param port: the port to listen on; by default a free one.
+    :param host: the IP address to listen on.
     """
 
-    def __init__(self, primary: Postgres | None = None, port: int = 0) -> None:
+    def __init__(
+        self, primary: Postgres | None = None, port: int = 0, host: str = "127.0.0.1"
+    ) -> None:
         self._program = program("postgres")
         self.port = port or free_ports(1)[0]
-        self.url = url_of(self.port)
+        self.host = host
+        self.url = url_of(self.port, host=host)
         # Use a separate temporary directory, because the server may run as another user, who cannot
         # enter pytest's temporary directories.
         self.directory = Path(tempfile.mkdtemp(prefix="nuntwist-postgresql-"))
@@ -90,7 +93,7 @@ class Postgres:
             if primary is None:
                 self._create()
             else:
-                source = ("-h", "127.0.0.1", "-p", str(primary.port))
+                source = ("-h", primary.host, "-p", str(primary.port))
                 self._run("pg_basebackup", *source, "--write-recovery-conf", "--checkpoint=fast")
                 self.start()
         except BaseException:
@@ -130,7 +133,7 @@ class Postgres:
         """Start the server, and wait until it accepts queries."""
         log = self.directory / "server.log"
         with log.open("ab") as output:
-            command = [self._program, "-D", self.directory, "-p", str(self.port)]
+            command = [self._program, "-D", self.directory, "-h", self.host, "-p", str(self.port)]
             process = subprocess.Popen(command, cwd="/", stdout=output, stderr=output, **_OWNER)
         self._own(log)
         self._process = process
@@ -145,11 +148,11 @@ class Postgres:
 
     def crash(self) -> None:
         """Stop the server without a clean shutdown, so that its next start runs crash recovery."""
-        if self._process is not None:
+        if self._process is not None and self._process.poll() is None:
             self.resume()
             self._process.send_signal(signal.SIGQUIT)
             self._process.wait(60)
-            self._process = None
+        self._process = None
 
     def pause(self) -> None:
         """Pause all processes of the server with SIGSTOP. Their connections stay open."""
@@ -169,7 +172,7 @@ class Postgres:
     def sql(self, statement: str, database: str = "nuntwist") -> list[Any]:
         """Run a statement as the superuser, without waiting for a standby, and return its rows."""
         with psycopg.connect(
-            f"postgresql://postgres@127.0.0.1:{self.port}/{database}",
+            f"postgresql://postgres@{self.host}:{self.port}/{database}",
             options="-c synchronous_commit=local",
             connect_timeout=30,
             autocommit=True,
@@ -190,14 +193,14 @@ class Postgres:
             self._own(copy)
         self.configure("ssl", "on")
 
-    def add_standby(self, port: int = 0) -> Postgres:
+    def add_standby(self, port: int = 0, host: str = "127.0.0.1") -> Postgres:
         """Start a synchronous standby.
 
         The standby inherits ``synchronous_standby_names``, so after a promotion it commits no write
         until it has a standby of its own.
         """
         self.configure("synchronous_standby_names", "*")
-        standby = Postgres(self, port)
+        standby = Postgres(self, port, host)
         states = "SELECT sync_state FROM pg_stat_replication"
         wait_until(lambda: ("sync",) in self.sql(states), "the standby")
         return standby

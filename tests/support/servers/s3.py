@@ -36,13 +36,13 @@ WEED = shutil.which("weed")
 class Seaweed:
     """A SeaweedFS server. As a context manager, it is started, and killed and deleted on exit."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, host: str = "127.0.0.1") -> None:
         self.directory = directory
         self._child: subprocess.Popen[bytes] | None = None
         names = ("master", "volume", "filer", "s3")
         self._ports = dict(zip([*names, *(f"{n}.grpc" for n in names)], free_ports(8), strict=True))
-        self.address = ("127.0.0.1", self._ports["s3"])
-        url = f"http://127.0.0.1:{self._ports['s3']}"
+        self.address = (host, self._ports["s3"])
+        url = f"http://{host}:{self._ports['s3']}"
         self.client = connect(url, KEY_ID, SECRET, inflight=20, retries=2)
         (directory / "data").mkdir(parents=True)
         account = {
@@ -81,7 +81,7 @@ class Seaweed:
                     f"-logdir={self.directory}",
                     "server",
                     f"-dir={self.directory / 'data'}",
-                    "-ip=127.0.0.1",
+                    f"-ip={self.address[0]}",
                     "-s3",
                     f"-s3.config={self.directory / 's3.json'}",
                     "-master.telemetry=false",
