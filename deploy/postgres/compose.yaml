@@ -1,9 +1,8 @@
 # An application as several instances on PostgreSQL and S3, behind Caddy. See
 # docs/operations/instances.md, which also shows the file .env that belongs beside this one.
 #
-# This file has not been run with a container engine. A test starts PostgreSQL, SeaweedFS, Caddy and
-# the instances as plain processes, with the Caddyfile, the application's variables and the release
-# command below. That does not check the images, the network, the volumes or the published ports.
+# This file was run with Docker Compose on Podman, with images built from Debian in place of those
+# below, and without the memory limits. The tests run its services as plain processes.
 x-app: &app
   build: ${APP:?}
   # The file has the admin, the cluster secret, the mail server and the secrets of the functions.
