@@ -14,6 +14,7 @@ import pytest
 
 from nuntwist.cli import node_connection
 from nuntwist.cli.node_connection import NodeConnection
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.protocol.framing import frame
 from nuntwist.testing import Connection, MemoryNode
 
@@ -29,8 +30,8 @@ class MemorySocket:
     :ivar injected: if set, this is received instead of the node's output.
     """
 
-    def __init__(self) -> None:
-        self.node = MemoryNode()
+    def __init__(self, ping_seconds: float) -> None:
+        self.node = MemoryNode(policy=PolicySettings(ping=ping_seconds))
         self.port = Connection(self.node, self.node.frames)
         self.close = self.port.close
         self.timeout = 0.0
@@ -55,7 +56,8 @@ class MemorySocket:
 
 @pytest.fixture
 def wire(monkeypatch: pytest.MonkeyPatch) -> MemorySocket:
-    wire = MemorySocket()
+    # The node's own pings are too rare to show that it is alive, as when it runs a slow command.
+    wire = MemorySocket(ping_seconds=2 * MAX_SILENCE)
     monkeypatch.setattr(node_connection, "time", SimpleNamespace(monotonic=wire.node.clock.seconds))
     monkeypatch.setattr("threading.Thread", Mock())
     return wire
