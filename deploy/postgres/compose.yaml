@@ -76,6 +76,9 @@ services:
     image: caddy:2.11
     configs: [{source: s3, target: /etc/caddy/Caddyfile}]
     volumes: ["s3:/seaweedfs:ro"]
+    # Podman gives an empty volume to the user of each container that starts with it.
+    depends_on:
+      seaweedfs: {condition: service_healthy}
     restart: unless-stopped
 
   bucket:
