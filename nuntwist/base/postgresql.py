@@ -152,21 +152,42 @@ class PostgresConnector:
         self.parameters = _parse_url(url, variable)
         self._connections: weakref.WeakSet[PostgresConnection] = weakref.WeakSet()
         self._lock = threading.Lock()
+        self._writable_server: object = None  # The server that has last accepted writes.
 
     def connect(self, **options: Any) -> PostgresConnection:
         """Open a connection in autocommit mode, on which each side notices if the other vanishes.
-        If no host accepts writes, it leads to a read-only primary, which still serves reads.
+        It may be read-only if no host accepts writes.
 
         :param options: further arguments of ``psycopg.connect``.
         :raise psycopg.Error: if that fails.
         """
         connection = self._open("primary", options)
-        if not connection.is_writable:
-            with suppress(psycopg.Error):
-                writable = self._open("read-write", options)
-                connection.close()
-                return writable
-        return connection
+        if connection.is_writable:
+            return connection
+        try:
+            writable = self._open("read-write", options)
+        except psycopg.Error:
+            if self._may_read_from(connection):
+                return connection
+            connection.close()
+            raise
+        connection.close()
+        return writable
+
+    def _may_read_from(self, read_only: PostgresConnection) -> bool:
+        """Whether a read-only server has no known successor, as when its disk is full. A former
+        primary would serve old data, such as sessions that have ended since."""
+        if self._writable_server is None:
+            return not self.has_several_hosts(read_only)
+        return read_only.server == self._writable_server
+
+    def has_several_hosts(self, connection: psycopg.Connection[Any]) -> bool:
+        """Whether the URL lists several hosts, or else the environment or a service file does."""
+        used = connection.info.get_parameters()
+        return any(
+            "," in self.parameters.get(key, os.environ.get(variable, "")) + used.get(key, "")
+            for key, variable in (("host", "PGHOST"), ("hostaddr", "PGHOSTADDR"))
+        )
 
     def check(self, connection: PostgresConnection) -> None:
         """Interrupt all connections to the server of this one, if that server does not respond, or
@@ -222,6 +243,7 @@ class PostgresConnector:
             return list(self._connections)
 
     def _leave_other_servers(self, connection: PostgresConnection) -> None:
+        self._writable_server = connection.server
         for other in self._all_connections():
             if other.server != connection.server:
                 other.interrupt()

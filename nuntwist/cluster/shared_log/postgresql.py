@@ -21,7 +21,6 @@ append checks it, and each read returns it, in the same statement.
 from __future__ import annotations
 
 import hashlib
-import os
 import threading
 import time
 from collections.abc import Callable, Generator
@@ -173,7 +172,9 @@ class _Connection:
         # With remote_write a standby acknowledges a commit before it has flushed.
         safe_commit = commit in ("on", "remote_apply") or (commit != "off" and not synchronous)
         # An asynchronous standby is a risk only if the URL lets the node fail over to it.
-        may_fail_over = standbys and not synchronous and self._has_several_hosts(connection)
+        may_fail_over = (
+            standbys and not synchronous and self._connector.has_several_hosts(connection)
+        )
         faults = {
             "fsync is off": fsync != "on",
             "full_page_writes is off": full_pages != "on",
@@ -188,15 +189,6 @@ class _Connection:
         if not created:
             connection.execute(_CREATE)
         connection.execute(_ADD_HEAD, self._names)
-
-    def _has_several_hosts(self, connection: psycopg.Connection[Any]) -> bool:
-        """Whether the URL lists several hosts, or else the environment or a service file does."""
-        used = connection.info.get_parameters()
-        given = self._connector.parameters
-        return any(
-            "," in given.get(key, os.environ.get(variable, "")) + used.get(key, "")
-            for key, variable in (("host", "PGHOST"), ("hostaddr", "PGHOSTADDR"))
-        )
 
     def check_session(self) -> None:
         """Check that the connection still uses the server session that it has set up, which is not

@@ -291,6 +291,10 @@ def test_a_read_only_primary_serves_tokens_and_is_left_for_a_promoted_standby() 
         standby.configure("synchronous_standby_names", "")
         wait_until(lambda: newcomer.submit(CODE, code=code).status_code == 302, "the sign-in")
         assert not newcomer.grant()["guest"]
+        # The old primary does not know this session, and must not stand in for its successor.
+        standby.crash()
+        for _ in range(POOL_SIZE + 1):
+            assert newcomer.send("POST", "/accounts/token").status_code == 503
 
 
 def test_a_frozen_primary_is_left_for_a_promoted_standby() -> None:
