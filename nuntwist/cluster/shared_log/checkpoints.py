@@ -127,10 +127,14 @@ class Checkpoints:
 
     # -- writing -------------------------------------------------------------------------------
 
-    async def write(self, epoch: int, own_epoch: Callable[[], int | None]) -> None:
+    async def write(
+        self, epoch: int, own_epoch: Callable[[], int | None], confirm: Callable[[], Deferred[None]]
+    ) -> None:
         """Write a checkpoint if one is due, and trim both logs.
 
         :param own_epoch: returns the epoch in which this node is primary now, if any.
+        :param confirm: fires when the main log has accepted another batch of this primary.
+        :raise CommandError: if it does not.
         :raise EngineUnavailable: if the engine has failed; the next call starts the checkpoint
             again.
         :raise StorageUnavailable: if the state was replaced meanwhile.
@@ -139,6 +143,10 @@ class Checkpoints:
         # A deposed primary that was paused must not append an old state after a newer one. The
         # appends are conditional, so they fail if a later primary writes after this check.
         if written_in > epoch or own_epoch() != epoch or not self.is_due:
+            return
+        # The engine may just have lost entries. A checkpoint that has them would not fit its log.
+        await confirm()
+        if own_epoch() != epoch:
             return
         follower = self._follower
         before = self._newest

@@ -501,11 +501,10 @@ class SharedLogMember:
         while self.running:
             try:
                 if self.appender is not None and self._checkpoints.is_due:
-                    await self._checkpoints.write(self.appender.epoch, self.own_epoch)
+                    await self._checkpoints.write(self.appender.epoch, self.own_epoch, self.confirm)
                     has_failed = False
-            except StorageUnavailable:
-                # This node was deposed and its state was replaced. The next primary writes the
-                # checkpoint.
+            except (StorageUnavailable, CommandError):
+                # This node was deposed, or the engine refuses writes. Both are reported elsewhere.
                 pass
             except EngineUnavailable as error:
                 self.replica.counters.checkpoints_failed += 1

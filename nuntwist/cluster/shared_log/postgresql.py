@@ -27,7 +27,7 @@ from collections.abc import Callable, Generator
 from contextlib import closing
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
 
 import psycopg
@@ -46,7 +46,6 @@ from nuntwist.errors import EngineRefuses, EngineUnavailable, PostgresUnavailabl
 from nuntwist.interfaces import Engine, ILossMarker, ISharedLog, ISharedLogKind, LogPage
 
 _T = TypeVar("_T")
-_Call = tuple[Callable[[], Any], Deferred[Any]]
 
 READ_BYTES: Final = 1 << 20
 """A read returns no more entries once their total size has reached this many bytes."""
@@ -135,6 +134,18 @@ ON CONFLICT (log) DO UPDATE SET reported = greatest(stored.reported, excluded.re
 RETURNING reported > accepted
 """
 _TRIM: Final = "DELETE FROM nuntwist_entries WHERE log = %(log)s AND number < %(before)s::bigint"
+
+
+class _Call(NamedTuple):
+    """A call that waits for the thread of its log.
+
+    :ivar needs_same_server: whether it fails if the previous call has run on another server. The
+        new server may lack entries, and a node verifies its log only after a failed call.
+    """
+
+    function: Callable[[], Any]
+    result: Deferred[Any]
+    needs_same_server: bool
 
 
 class _Connection:
@@ -276,15 +287,24 @@ class PostgresLog:
     second listens for notifications."""
 
     def __init__(
-        self, connector: PostgresConnector, name: str, reactor: Any, warn: Callable[[], None]
+        self,
+        connector: PostgresConnector,
+        name: str,
+        reactor: Any,
+        warn: Callable[[], None],
+        checkpoints: PostgresLog | None = None,
     ) -> None:
         """Connect, check the settings, and create the log unless it exists.
 
         :param warn: is called when a later connection finds a new asynchronous standby.
+        :param checkpoints: for the main log, the checkpoint log. Its connection trims both, so that
+            entries are removed only from the server that has stored their checkpoint.
         :raise EngineUnavailable: if any of these steps fails.
         """
         self._reactor = reactor
         self._warn = warn
+        self._name = name
+        self._trimmer = checkpoints or self
         self._connection = _Connection(connector, name)
         self._listener = _Connection(connector, name)
         self._calls: SimpleQueue[_Call | None] = SimpleQueue()
@@ -331,7 +351,7 @@ class PostgresLog:
         return self._call(append)
 
     def read(self, after: int, limit: int) -> Deferred[LogPage]:
-        return self._call(lambda: self._read(after, limit))
+        return self._call(lambda: self._read(after, limit), needs_same_server=bool(self._followers))
 
     def _read(self, after: int, limit: int) -> LogPage:
         run = self._connection.run
@@ -353,9 +373,9 @@ class PostgresLog:
 
     def trim(self, before: int) -> Deferred[None]:
         def trim() -> None:
-            self._connection.run(_TRIM, before=before)
+            self._trimmer._connection.run(_TRIM, log=self._name, before=before)
 
-        return self._call(trim)
+        return self._trimmer._call(trim)
 
     def store_loss(self, number: int) -> Deferred[None]:
         """See :meth:`ILossMarker.store`."""
@@ -377,12 +397,12 @@ class PostgresLog:
         self._connection.interrupt()
         self._listener.interrupt()
 
-    def _call(self, function: Callable[[], _T]) -> Deferred[_T]:
+    def _call(self, function: Callable[[], _T], needs_same_server: bool = True) -> Deferred[_T]:
         result: Deferred[_T] = Deferred(self._cancel)
         if self._closed.is_set():
             result.errback(EngineUnavailable("PostgreSQL: the connection is closed"))
         else:
-            self._calls.put((function, result))
+            self._calls.put(_Call(function, result, needs_same_server))
         return result
 
     def _cancel(self, _: object) -> None:
@@ -402,11 +422,10 @@ class PostgresLog:
     def _work(self) -> None:
         connection = self._connection
         while call := self._next_call():
-            function, result = call
-            if result.called:
+            if call.result.called:
                 continue
             try:
-                outcome = self._execute(function, result)
+                outcome = self._execute(call)
             except EngineRefuses as refusal:
                 # Keep the connection: it still serves reads, and a new one could not be set up on a
                 # read-only server. The listener interrupts it once another server accepts writes.
@@ -414,7 +433,7 @@ class PostgresLog:
             except Exception as error:
                 outcome = EngineUnavailable(f"PostgreSQL: {connection.explain(error)}")
                 connection.close()
-            self._reactor.callFromThread(_fire, result, outcome)
+            self._reactor.callFromThread(_fire, call.result, outcome)
             # Confirm the entry after the result is delivered, so that clients do not wait for this.
             if number := self._appended:
                 self._appended = 0
@@ -424,7 +443,7 @@ class PostgresLog:
                     connection.close()
         connection.close()
 
-    def _execute(self, function: Callable[[], Any], result: Deferred[Any]) -> object:
+    def _execute(self, call: _Call) -> object:
         """Connect and run a call. Raise an error only if the connection must be closed."""
         self._is_executing = False
         previous_server = self._server
@@ -433,14 +452,13 @@ class PostgresLog:
             self._note_standby(self._connection.has_asynchronous_standby)
         if self._closed.is_set():
             raise EngineUnavailable("the connection is closed")
-        if result.called:
+        if call.result.called:
             # The call has timed out while connecting, and the next one needs this connection.
             return None
-        if self._followers and previous_server not in (None, self._server):
-            # Only after a failed call does a node verify that the log is still its own.
+        if call.needs_same_server and previous_server not in (None, self._server):
             return EngineUnavailable(NEW_SERVER)
         self._is_executing = True
-        return function()
+        return call.function()
 
     def _note_standby(self, is_asynchronous: bool) -> None:
         if is_asynchronous and not self.has_asynchronous_standby:
@@ -509,9 +527,11 @@ class PostgresKind:
             _logger.warn(ASYNCHRONOUS, engine=description)
 
         try:
-            # Both logs are on the same server, so only the first one warns about its standby.
-            logs.append(PostgresLog(connector, f"{set_name}/entries", reactor, warn))
-            logs.append(PostgresLog(connector, f"{set_name}/checkpoints", reactor, lambda: None))
+            # Both logs are on the same server, so only the main one warns about its standby.
+            checkpoints = PostgresLog(connector, f"{set_name}/checkpoints", reactor, lambda: None)
+            logs.append(checkpoints)
+            entries = PostgresLog(connector, f"{set_name}/entries", reactor, warn, checkpoints)
+            logs.append(entries)
             for log in logs:
                 log.check_session()
         except EngineUnavailable as error:
@@ -520,15 +540,15 @@ class PostgresKind:
             kind = PostgresUnavailable if may_pass else StartError
             raise kind(f"Cannot use {description}: {str(error).rstrip('.')}.") from None
         # Most nodes never need the checkpoint log, and a small server has few connections.
-        logs[1].disconnect()
+        checkpoints.disconnect()
         warning = (
             f"{description} has no synchronous standby. If its disk is lost, so are acknowledged"
             " writes; use a single server for development only."
         )
-        if logs[0].has_asynchronous_standby:
+        if entries.has_asynchronous_standby:
             warning = ASYNCHRONOUS.format(engine=description)
-        warnings = [] if logs[0].has_standby else [warning]
-        return Engine(logs[0], logs[1], close, description, warnings, logs[0].loss_marker)
+        warnings = [] if entries.has_standby else [warning]
+        return Engine(entries, checkpoints, close, description, warnings, entries.loss_marker)
 
 
 KIND: Final = PostgresKind()

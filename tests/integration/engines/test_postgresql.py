@@ -148,6 +148,16 @@ def test_a_connection_that_ended_while_it_was_idle_fails_no_call(
     assert caller.result(log.read(1000, 1)).entries == []
 
 
+def test_a_checkpoint_is_not_continued_on_another_server(server: Postgres, caller: Caller) -> None:
+    engine = caller.open(server.url)
+    for step in (partial(engine.checkpoints.append, 1000, b"a"), partial(engine.entries.trim, 1)):
+        caller.result(engine.checkpoints.read(0, 1))
+        server.crash()
+        server.start()
+        with pytest.raises(EngineUnavailable, match="has restarted or failed over"):
+            caller.result(step())
+
+
 @pytest.mark.parametrize("value", ["off", "local", "remote_write"])
 def test_an_unsafe_value_of_synchronous_commit_is_refused(
     pair: tuple[Postgres, Postgres], value: str
@@ -272,6 +282,7 @@ def test_an_entry_that_the_standby_lacks_is_neither_read_nor_announced(
             primary.sql(f"SELECT pg_{signal}_backend(pid) FROM ({WAITING}) waiting")
         with pytest.raises(EngineUnavailable):
             caller.result(append)
+        caller.result(log.read(0, 1))
         visible = "SELECT max(number) FROM nuntwist_entries"
         wait_until(lambda: primary.sql(visible) == [(2,)], "the row that no standby has")
         assert caller.result(reader.read(0, 10)) == LogPage(1, [(1, b"safe")])

@@ -6,6 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
+from nuntwist.cluster.shared_log.checkpoints import Checkpoints
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS
 from nuntwist.cluster.shared_log.losses import HAS_WRITES, LACKS_WRITES
 from nuntwist.commit.journal import Staleness
@@ -115,6 +116,18 @@ def test_an_accepted_loss_is_never_marked_again_but_the_next_one_is(nodes: Engin
     assert not nodes.entries.is_marked
     nodes.entries.forget(nodes.entries.last)
     nodes.until(lambda: nodes.entries.is_marked)
+
+
+def test_no_checkpoint_of_the_lost_writes_is_stored(
+    nodes: EngineSet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Without the marker, the primary keeps its role for a few more seconds.
+    monkeypatch.setattr(memory_engine._Log, "store", lambda *_: Deferred())
+    monkeypatch.setattr(Checkpoints, "is_due", True)
+    nodes.entries.forget(1)
+    nodes.run(5.0)
+    assert nodes.primaries() == [1]
+    assert not nodes.checkpoints.entries
 
 
 def test_the_directory_of_another_replica_set_sets_no_marker(nodes: EngineSet) -> None:
