@@ -30,7 +30,16 @@ from nuntwist.cli.classic_client import (
     split_replies,
 )
 from nuntwist.cli.files.backups import FileRestore
-from nuntwist.cli.output import CliError, complain, interruptible, progress, remark, say, shown
+from nuntwist.cli.output import (
+    CliError,
+    complain,
+    interruptible,
+    printable,
+    progress,
+    remark,
+    say,
+    shown,
+)
 from nuntwist.errors import counted
 from nuntwist.protocol.classic.fixed_texts import (
     DATABASE_EXISTS,
@@ -145,6 +154,7 @@ def fetch(
     with interruptible(INTERRUPTED), node.pinned() as node:
         begun = node.expect(" ".join(["backup-begin", "|".join(names)]).strip(), _BACKUP)
         try:
+            _warn_if_not_current(node)
             with progress("Copying", int(begun[2])) as bar:
                 for piece in _pieces(node, begun[1]):
                     entries = contents.feed(piece)
@@ -155,6 +165,15 @@ def fetch(
             raise
     contents.finish()
     return contents
+
+
+def _warn_if_not_current(node: RemoteNode) -> None:
+    """Warn if a node may lack acknowledged writes. A recovery needs such backups, so they work."""
+    word, _, text = node.send("cluster-state json").partition(" ")
+    state = msgspec.json.decode(text) if word == "cluster-state-json" else {}
+    if state.get("not_serving"):
+        reason = state.get("stopped") or state["not_serving"]
+        remark(printable(f"Warning: this copy is from a node that is not current ({reason})."))
 
 
 def _pieces(node: RemoteNode, number: str) -> Iterator[bytes]:

@@ -195,6 +195,9 @@ def test_writes_that_a_failover_has_lost_are_recovered_or_given_up(
                 assert instance.get("/healthz").is_success
             assert "this node lacks them" in nun_db("status", **settings, NUN_URL=new.url)[1]
 
+            output = nun_db("backup-app", tmp_path / "shortened", **new.variables)[1]
+            assert re.search("Warning: .* this node lacks them", output)
+
             backup = tmp_path / "recovery"
             assert nun_db("backup-app", backup, **old.variables)[0] == 0
             renamed = settings | {"NUN_SET_NAME": "recovered"}
