@@ -36,6 +36,8 @@ SILENT_SECONDS: Final = 4.0
 """After this time without a heartbeat, the server does not count as ready."""
 FROZEN_SECONDS: Final = 10.0
 """After this time without a heartbeat, the server is killed."""
+HOLD_SECONDS: Final = 5.0
+"""How long early requests are held while the first process may not be started."""
 STOP_SECONDS: Final = 10.0
 BACKLOG: Final = 1024
 _INHERITED: Final = re.compile(
@@ -123,6 +125,7 @@ class AccountsService(Service):
         self._process: _AccountsProcess | None = None
         self._retry_delay = 0.0
         self._retry_at = 0.0
+        self._hold_until = 0.0
 
     @property
     def is_ready(self) -> bool:
@@ -134,6 +137,7 @@ class AccountsService(Service):
         if self._restored is not None and _has_files(self._restored):
             _switch_to_restored(self._restored.parent)
         super().startService()
+        self._hold_until = self._clock.seconds() + HOLD_SECONDS
         self._reactor.callWhenRunning(self._check)
         self._timer.startService()
 
@@ -150,7 +154,7 @@ class AccountsService(Service):
                 self._refuse_waiting_requests()
         elif self._clock.seconds() >= self._retry_at and self._may_start():
             self._spawn()
-        elif self.first_start.called:
+        elif self.first_start.called or self._clock.seconds() >= self._hold_until:
             self._refuse_waiting_requests()
 
     def _refuse_waiting_requests(self) -> None:

@@ -31,7 +31,12 @@ from typing import Any, Final, NamedTuple, TypeVar
 from uuid import uuid4
 
 import psycopg
-from psycopg.errors import DuplicatePreparedStatement, InvalidSqlStatementName
+from psycopg.errors import (
+    DuplicatePreparedStatement,
+    InvalidSqlStatementName,
+    OperationalError,
+    ReadOnlySqlTransaction,
+)
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from zope.interface import implementer
@@ -536,7 +541,7 @@ class PostgresKind:
                 log.check_session()
         except EngineUnavailable as error:
             close()
-            may_pass = isinstance(error.__cause__, psycopg.OperationalError)
+            may_pass = isinstance(error.__cause__, OperationalError | ReadOnlySqlTransaction)
             kind = PostgresUnavailable if may_pass else StartError
             raise kind(f"Cannot use {description}: {str(error).rstrip('.')}.") from None
         # Most nodes never need the checkpoint log, and a small server has few connections.

@@ -21,7 +21,7 @@ from twisted.python.failure import Failure
 from nuntwist.base import postgresql
 from nuntwist.cli.serve.stored_set import StoredSet
 from nuntwist.cluster.shared_log.kinds import open_engine
-from nuntwist.errors import EngineUnavailable, StartError
+from nuntwist.errors import EngineUnavailable, PostgresUnavailable, StartError
 from nuntwist.interfaces import Engine, LogPage
 from nuntwist.testing.conformance.shared_log import SharedLogConformance
 from tests.support.inputs.certificates import Authority
@@ -146,6 +146,11 @@ def test_a_connection_that_ended_while_it_was_idle_fails_no_call(
     server.crash()
     server.start()
     assert caller.result(log.read(1000, 1)).entries == []
+
+
+def test_a_start_may_be_repeated_while_the_server_is_read_only(server: Postgres) -> None:
+    with pytest.raises(PostgresUnavailable, match="read-only"):
+        open_engine(f"{server.url}?options=-cdefault_transaction_read_only%3Don", "set", None)
 
 
 def test_a_checkpoint_is_not_continued_on_another_server(server: Postgres, caller: Caller) -> None:

@@ -70,6 +70,10 @@ def test_the_accounts_server_starts_only_when_it_may(monkeypatch: pytest.MonkeyP
     clock.pump([accounts.CHECK_SECONDS] * 10)
     start.assert_not_called()
     listener.accept.assert_not_called()
+    # An instance may wait for an operator, and its visitors must not wait with it.
+    listener.accept.side_effect = BlockingIOError
+    clock.advance(accounts.HOLD_SECONDS)
+    listener.accept.assert_called_once()
     may_start.return_value = True
     clock.pump([accounts.CHECK_SECONDS] * 10)
     start.assert_called_once()
