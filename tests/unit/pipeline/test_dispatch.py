@@ -34,7 +34,7 @@ class One:
 
     def __init__(self) -> None:
         self.journal: Any = mock.Mock(refusal=None, index=7)
-        self.journal.log.forwarder.refusal = lambda operation, refusal: refusal
+        self.journal.log.forwarder.refusal = lambda refusal: refusal
         registry = Registry()
         for name in ("write", "get"):
             registry.operations[name] = replace(DECLARED[name], run=self._handler(name))
