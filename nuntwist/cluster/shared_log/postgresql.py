@@ -377,10 +377,15 @@ class PostgresLog:
         raise EngineUnavailable("the head row of the log was deleted")
 
     def trim(self, before: int) -> Deferred[None]:
-        def trim() -> None:
-            self._trimmer._connection.run(_TRIM, log=self._name, before=before)
+        return self._trimmer.trim_log(self._name, before)
 
-        return self._trimmer._call(trim)
+    def trim_log(self, name: str, before: int) -> Deferred[None]:
+        """Trim any log over the connection of this one."""
+
+        def trim() -> None:
+            self._connection.run(_TRIM, log=name, before=before)
+
+        return self._call(trim)
 
     def store_loss(self, number: int) -> Deferred[None]:
         """See :meth:`ILossMarker.store`."""
