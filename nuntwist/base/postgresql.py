@@ -216,7 +216,7 @@ class PostgresConnector:
             if self.parameters.get(secret):
                 text = text.replace(self.parameters[secret], "***")
         text = " ".join(text.split())
-        if lacks_connections(error):
+        if _NO_FREE_CONNECTION.search(text):
             return f"it has no free connection ({text}). {MORE_CONNECTIONS}"
         return text
 
@@ -262,8 +262,10 @@ def with_host_first(parameters: dict[str, Any], used: psycopg.ConnectionInfo) ->
 
 
 def lacks_connections(error: BaseException) -> bool:
-    """Whether an error says that PostgreSQL or PgBouncer has reached its limit of connections."""
-    return _NO_FREE_CONNECTION.search(str(error)) is not None
+    """Whether PostgreSQL or PgBouncer may have reached its limit of connections. With a full pool,
+    PgBouncer accepts the login, and holds the first statement."""
+    text = str(error)
+    return NO_RESPONSE in text or _NO_FREE_CONNECTION.search(text) is not None
 
 
 def lock_number(*names: str) -> int:

@@ -13,6 +13,7 @@ import psycopg
 import pytest
 
 from nuntwist import client
+from nuntwist.base.postgresql import NO_RESPONSE
 from nuntwist.cli import main
 from nuntwist.cli.app import apply, postgres_restore
 from nuntwist.cli.output import CliError
@@ -124,13 +125,14 @@ def test_only_the_first_start_gives_up_on_postgresql(
     assert capfd.readouterr().err.count("keeps trying") == 2
 
 
+@pytest.mark.parametrize("error", ["FATAL: sorry, too many clients already", NO_RESPONSE])
 def test_an_instance_waits_for_a_free_connection_and_says_so(
-    postgres: FakePostgres, capfd: pytest.CaptureFixture[str]
+    postgres: FakePostgres, error: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     postgres.down_until = 3600
-    postgres.error = "FATAL: sorry, too many clients already"
+    postgres.error = error
     instance._wait_for_postgres(is_first=True)
-    assert capfd.readouterr().err.count("it has no free connection") == 1
+    assert capfd.readouterr().err.count("free connection") == 1
 
 
 def test_an_instance_waits_for_a_restore_without_a_limit(
