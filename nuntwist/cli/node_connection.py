@@ -60,6 +60,7 @@ class NodeConnection:
         self._socket = connected
         self.max_silence = max_silence
         self._fragments = bytearray()
+        self._sent_at = 0.0
         self._lock = threading.Lock()
         self._closed = threading.Event()
         self.is_usable = False
@@ -125,12 +126,14 @@ class NodeConnection:
         """Wait for the next bytes. Pings tell a slow command from a node that is lost."""
         deadline = min(deadline, time.monotonic() + self.max_silence)
         while (seconds_left := deadline - time.monotonic()) > 0:
+            # The node's own ping may wait behind a long response, so send one while that arrives.
+            if time.monotonic() >= self._sent_at + HEARTBEAT_SECONDS:
+                self._protocol.send_ping(b"")
+                self._flush()
             self._socket.settimeout(min(seconds_left, HEARTBEAT_SECONDS))
             try:
                 data = self._socket.recv(READ_BYTES)
             except TimeoutError:
-                self._protocol.send_ping(b"")
-                self._flush()
                 continue
             if not data:
                 raise ConnectionResetError
@@ -156,6 +159,7 @@ class NodeConnection:
                 self._socket.sendall(data)
             except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
                 raise ConnectionResetError from None
+            self._sent_at = time.monotonic()
 
     def _send_heartbeats(self) -> None:
         """Keep the connection open while the program does other work, such as writing to a pipe."""

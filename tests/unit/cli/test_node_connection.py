@@ -124,3 +124,18 @@ def test_heartbeats_keep_an_idle_connection_open(
     monkeypatch.setattr(connection._closed, "wait", wait)
     connection._send_heartbeats()
     assert connection.run(LOGIN, 1.0) == "valid auth\n"
+
+
+def test_the_node_keeps_a_connection_on_which_a_response_arrives_slowly(
+    connection: NodeConnection, wire: MemorySocket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    in_transit = bytearray()
+
+    def receive_one_byte(_: int) -> bytes:
+        wire.node.clock.advance(2.0)
+        in_transit.extend(wire.port.taken())
+        return bytes([in_transit.pop(0)]) if in_transit else b""
+
+    monkeypatch.setattr(wire, "recv", receive_one_byte)
+    for _ in range(3):
+        assert connection.run(LOGIN, 3600.0) == "valid auth\n"
