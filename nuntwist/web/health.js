@@ -37,20 +37,20 @@ const CHECK_MS = 5_000;
  * returns 5xx for a node that is down.
  * @param {string} address of the node's WebSocket @param {string} path
  * @param {number} timeout in milliseconds @param {AbortSignal} [signal] cancels the request
+ * @param {RequestCredentials} [credentials] whether to send cookies
  * @returns {Promise<{status: number, headers?: Headers}>} */
-export const fetchHead = async (address, path, timeout, signal) => {
+export const fetchHead = async (address, path, timeout, signal, credentials = "omit") => {
   const controller = new AbortController();
   const abort = () => controller.abort();
   const timer = setTimeout(abort, timeout);
   signal?.addEventListener("abort", abort);
   try {
     const url = address.replace(/^ws/, "http").replace(/v1\/ws$/, path);
-    // Omit cookies and the referrer, because a busy node gives priority only to short checks.
-    // A cookie could also tie the check to the lost node.
+    // Omit the referrer, and usually cookies, because a busy node gives priority to short checks.
     return await fetch(url, {
       method: "HEAD",
       cache: "no-store",
-      credentials: "omit",
+      credentials,
       referrerPolicy: "no-referrer",
       signal: controller.signal,
     });
@@ -254,7 +254,10 @@ export class BalancerWatchdog {
     if (this.#moveIfDue()) return;
     this.#round ??= new AbortController();
     const { signal } = this.#round;
-    const { status, headers } = await fetchHead(this.#address, "readyz", CHECK_MS, signal);
+    // A sticky cookie leads the first check to the client's own node, which may only be sending a
+    // long response. The other checks must be able to reach any node.
+    const cookies = this.#checks === 1 ? "same-origin" : "omit";
+    const { status, headers } = await fetchHead(this.#address, "readyz", CHECK_MS, signal, cookies);
     if (signal.aborted || status !== 200) return;
     const node = headers?.get("nuntwist-node");
     if (!node || node === this.#node) return this.#restart(COOLDOWN_TICKS * WATCHDOG_MS);

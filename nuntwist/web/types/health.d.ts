@@ -4,8 +4,9 @@ export declare const SLOW_OPEN_MS = 3000;
  * returns 5xx for a node that is down.
  * @param {string} address of the node's WebSocket @param {string} path
  * @param {number} timeout in milliseconds @param {AbortSignal} [signal] cancels the request
+ * @param {RequestCredentials} [credentials] whether to send cookies
  * @returns {Promise<{status: number, headers?: Headers}>} */
-export declare const fetchHead: (address: string, path: string, timeout: number, signal?: AbortSignal) => Promise<{
+export declare const fetchHead: (address: string, path: string, timeout: number, signal?: AbortSignal, credentials?: RequestCredentials) => Promise<{
     status: number;
     headers?: Headers;
 }>;

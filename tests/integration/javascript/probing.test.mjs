@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Accounts } from "../../../nuntwist/web/accounts.js";
+import { BalancerWatchdog } from "../../../nuntwist/web/health.js";
 import { connect } from "../../../nuntwist/web/nuntwist.js";
 
 Math.random = () => 0.5;
@@ -167,4 +168,15 @@ test("a reconnect uses a valid token of the accounts server while its renewal ha
   accounts.getToken().then((token) => tokens.push(token));
   await page.wait(3);
   assert.deepEqual(tokens, ["old"]);
+});
+
+test("only the first check of a load balancer has the sticky cookie", (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  globalThis.fetch = t.mock.fn(blocked);
+  const watchdog = new BalancerWatchdog("wss://a/v1/ws", t.mock.fn(), t.mock.fn());
+  watchdog.start();
+  for (let check = 0; check < 3; check++) t.mock.timers.tick(3000);
+  watchdog.stop();
+  const sent = fetch.mock.calls.map((call) => call.arguments[1].credentials);
+  assert.deepEqual(sent.slice(0, 3), ["same-origin", "omit", "omit"]);
 });
