@@ -205,3 +205,10 @@ def test_a_write_goes_elsewhere_if_its_instance_stops_after_the_check(site: Bala
     stopping.stops_after_check = True
     response = site.browser.post("/", content=" body", headers=site.cookie_of(stopping))
     assert response.text.endswith(" body")
+
+
+def test_each_readiness_check_has_a_connection_of_its_own(site: Balanced) -> None:
+    # Otherwise a visitor could make a check wait behind its other requests, and so fail it.
+    site.browser.get("/").raise_for_status()
+    checks = [check for instance in site.instances for check in instance.checks]
+    assert {"Connection: close" in check for check in checks if "/readyz" in check} == {True}
