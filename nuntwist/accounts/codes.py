@@ -46,6 +46,7 @@ _CODE_TEMPLATE = "account/email/login_code"
 _NOT_INVITED = (
     "It has no account, and ACCOUNTS_SIGN_UP is closed. Invite it with nun-db accounts import."
 )
+_CHANGED = "This account has just been changed or deleted. Sign in again."
 _logger = logging.getLogger(__name__)
 
 
@@ -150,11 +151,14 @@ class AccountAdapter(DefaultAccountAdapter):
     }
 
     def pre_login(self, request: HttpRequest, user: User, **options: object) -> object:
-        """End the request with status 403 if it would create an account that is not allowed.
+        """End the request with status 403 if it would create an account that is not allowed, or if
+        the user has been deleted since the request began.
 
         Every kind of sign-in passes here. The setting may have changed since the code was
         requested, or the code may come from a server with another setting.
         """
+        if not User.objects.filter(pk=user.pk).exists():
+            guards.refuse(request, _CHANGED)
         is_account = Identity.objects.filter(user=user).exists()
         if not is_account and not may_sign_up(user.email.lower()):
             with database.write_transaction():
@@ -214,9 +218,10 @@ class AccountAdapter(DefaultAccountAdapter):
             guards.refuse(self.request, reason, status=503)
 
     def set_password(self, user: User, password: str) -> None:
-        """Store only the password, so that an account that was deleted meanwhile stays deleted."""
+        """Store only the password, or end the request if the user was deleted meanwhile."""
         user.set_password(password)
-        User.objects.filter(pk=user.pk).update(password=user.password)
+        if not User.objects.filter(pk=user.pk).update(password=user.password):
+            guards.refuse(self.request, _CHANGED)
 
     def is_safe_url(self, url: str) -> bool:
         """Whether it is safe to redirect to the parameter ``next``, which may not be a valid

@@ -174,12 +174,13 @@ def set_as_operator(email: str, read_password: Callable[[], str], *, create: boo
     """
     email = email.lower()
     accounts = User.objects.filter(email=email, identity__isnull=False)
+    missing = f"No account has the address {email}. Add --create to make one."
     if not accounts.exists():
         validate_email(email)
         if not codes.is_plain(email):
             raise ValidationError("This address has unusual characters. Use another one.")
         if not create:
-            raise ValidationError(f"No account has the address {email}. Add --create to make one.")
+            raise ValidationError(missing)
     password = read_password()
     if len(password.encode()) > guards.MAX_PARAMETER_BYTES:
         raise ValidationError(f"A password may have {guards.MAX_PARAMETER_BYTES} bytes.")
@@ -190,6 +191,8 @@ def set_as_operator(email: str, read_password: Callable[[], str], *, create: boo
     with database.write_transaction():
         if accounts.update(password=user.password):
             return
+        if not create:
+            raise ValidationError(missing)
         User.objects.filter(email=email, identity=None).delete()
         user.save()
         EmailAddress.objects.create(user=user, email=email, primary=True, verified=True)

@@ -22,6 +22,7 @@ _UNUSED: Final = {
     "accounts backup": (*OF_A_NODE, "app"),
     "accounts import": (*OF_A_NODE, "app"),
     "accounts restore": (*OF_A_NODE, "app"),
+    "accounts set-email": (*OF_A_NODE, "app"),
     "accounts set-password": (*OF_A_NODE, "app"),
     "oplog stat": OF_A_NODE,
     "oplog verify": OF_A_NODE,

@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from importlib import import_module
 from typing import Any
 from unittest import mock
+from urllib.parse import parse_qs, urlsplit
 
 import django
 import pytest
@@ -31,6 +32,7 @@ from django.test import Client
 ORIGIN = "https://app.test"
 LOGIN = "/accounts/login/"
 CODE = "/accounts/login/code/"
+GITHUB = "/accounts/github/login/"
 _days = itertools.count(step=1000)
 
 
@@ -87,6 +89,25 @@ class Browser(Client):
         assert self.ask(email).status_code == 302
         assert self.enter(last_code()).status_code == 302
         return self.grant()
+
+    def return_from_github(self, redirect: Any, emails: list[Any], github_id: int = 1) -> Any:
+        """Follow a redirect to GitHub and back, as a user whose first address is public."""
+        profile = {"id": github_id, "login": "u", "email": emails[0]["email"]}
+        return self.return_from_provider(redirect, profile, emails)
+
+    def return_from_provider(self, redirect: Any, *documents: object) -> Any:
+        """Request the callback of a provider whose API responds with these JSON documents."""
+        response = mock.Mock(status_code=200, headers={"content-type": "application/json"})
+        response.json.side_effect = [{"access_token": "t"}, *documents]
+        query = parse_qs(urlsplit(redirect["Location"]).query)
+        callback = urlsplit(query["redirect_uri"][0]).path
+        with mock.patch("requests.Session.request", return_value=response):
+            return self.get(callback, {"state": query["state"], "code": "1"})
+
+
+def github_address(email: str, *, primary: bool = True, verified: bool = True) -> object:
+    """Return an address as GitHub lists it."""
+    return {"email": email, "primary": primary, "verified": verified}
 
 
 def last_code() -> str:

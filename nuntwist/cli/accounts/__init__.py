@@ -6,5 +6,6 @@
 - ``listing``   lists and finds accounts
 - ``importing`` creates accounts for the users in a file
 - ``extra``     checks that the optional dependencies are installed
+- ``address``   changes the e-mail address of an account
 - ``password``  sets the password of an account
 """

@@ -9,6 +9,7 @@ import sys
 import click
 
 from nuntwist.accounts.config import MALLOC_VARIABLES, postgres_location
+from nuntwist.cli.accounts.address import set_email
 from nuntwist.cli.accounts.backup import backup, restore
 from nuntwist.cli.accounts.extra import require_extra, require_postgres_extra
 from nuntwist.cli.accounts.importing import import_users
@@ -54,4 +55,5 @@ accounts.add_command(backup)
 accounts.add_command(import_users)
 accounts.add_command(list_accounts)
 accounts.add_command(restore)
+accounts.add_command(set_email)
 accounts.add_command(set_password)

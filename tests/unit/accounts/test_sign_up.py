@@ -10,7 +10,6 @@ from pathlib import Path
 from smtplib import SMTPDataError
 from typing import Any
 from unittest import mock
-from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from django.core import mail
@@ -21,7 +20,7 @@ from nuntwist.cli.app.processes import AccountsProcess
 from nuntwist.cli.domain import launch
 from nuntwist.cli.output import CliError
 from nuntwist.cli.serve.accounts import accounts_environment
-from tests.support.accounts_server import CODE, LOGIN, Browser, Server, last_code
+from tests.support.accounts_server import CODE, GITHUB, LOGIN, Browser, Server, last_code
 from tests.support.accounts_server import server as server  # a fixture
 from tests.support.documents import ROOT, blocks
 
@@ -86,13 +85,7 @@ def with_github(browser: Browser, primary: str, *, verified: bool = True) -> Any
         {"email": "second@kiss.test", "primary": False, "verified": True},
         {"email": primary, "primary": True, "verified": verified},
     ]
-    bodies = [{"access_token": "t"}, {"id": 1, "login": "u", "email": "second@kiss.test"}, emails]
-    response = mock.Mock(status_code=200, headers={"content-type": "application/json"})
-    response.json.side_effect = bodies
-    redirect = browser.post("/accounts/github/login/")["Location"]
-    state = parse_qs(urlsplit(redirect).query)["state"]
-    with mock.patch("requests.Session.request", return_value=response):
-        return browser.get("/accounts/github/login/callback/", {"state": state, "code": "1"})
+    return browser.return_from_github(browser.post(GITHUB), emails)
 
 
 def observed(response: Any, email: str) -> object:
