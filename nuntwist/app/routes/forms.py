@@ -19,6 +19,9 @@ MAX_FIELDS: Final = 1_000
 """The maximum number of fields in a query string or a form, including files."""
 MAX_BUFFERED: Final = 32 << 10
 """The bytes that the multipart decoder may buffer, which limits the headers of a part."""
+MAX_BOUNDARY: Final = 200
+"""RFC 2046 allows 70 characters. Werkzeug compiles each boundary into regular expressions, which
+is slow for a long one."""
 _CHUNK: Final = MAX_BUFFERED // 2
 _CHARSETS: Final = ("iso-8859-1", "windows-1252")
 """The encodings besides UTF-8 that a part may declare. Some other codecs take quadratic time."""
@@ -40,6 +43,8 @@ def parse_form(body: bytes, content_type: str) -> Form:
     media_type, options = parse_options_header(content_type)
     if media_type.lower() != "multipart/form-data":
         return Form(parse_urlencoded(body, "field"), [])
+    if len(options.get("boundary", "")) > MAX_BOUNDARY:
+        raise Refused(f"the boundary of a form may have {MAX_BOUNDARY} characters")
     try:
         return _parse_multipart(body, options["boundary"].encode("ascii"))
     except RequestEntityTooLarge:

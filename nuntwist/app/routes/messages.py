@@ -28,6 +28,7 @@ WITHOUT_BODY: Final = (204, 304)
 """The statuses that have no body."""
 _HEADER_NAME: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 _HEADER_VALUE: Final = re.compile(r"[\t\x20-\x7e]*")
+_SPACE_BEFORE_COOKIE_VALUE: Final = re.compile(r"((?:^|;)[^;=]*+=)[ \t]+")
 _SET_BY_NODE: Final = ("connection", "content-length", "transfer-encoding", "upgrade")
 
 
@@ -126,6 +127,8 @@ class Request:
 
         header = "; ".join(self.headers.get_all("cookie"))
         header = header.encode("latin-1", "replace").decode(errors="replace")
+        # Werkzeug ignores these spaces too, but takes quadratic time if a malformed value follows.
+        header = _SPACE_BEFORE_COOKIE_VALUE.sub(r"\1", header)
         return Fields("cookie", parse_cookie(header).items(multi=True))
 
     def form(self) -> Fields[str]:

@@ -7,6 +7,7 @@ import pickle
 import tracemalloc
 from contextlib import suppress
 from typing import Any
+from unittest import mock
 from urllib.parse import parse_qsl
 
 import httpx
@@ -15,6 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
+from werkzeug.sansio.http import parse_cookie
 
 from nuntwist.access.tokens.jwt import SigningKeys
 from nuntwist.app import App, Context, Database, Id, Refused, Request, Response
@@ -220,3 +222,21 @@ def test_a_response_brings_no_class_of_the_application_to_the_node() -> None:
     response = pickle.loads(pickle.dumps(route.invoke(None, request)))
     assert (response.status, response.body) == (201, b"<p>")
     assert response.headers == page(None, request).headers
+
+
+def test_werkzeug_gets_no_spaces_before_a_cookie_value_which_take_it_quadratic_time() -> None:
+    request = Request(method="GET", path="/", headers={"Cookie": 'a= \t 1; b= "c= d"; e=  "'})
+    with mock.patch("werkzeug.sansio.http.parse_cookie", wraps=parse_cookie) as parse:
+        assert dict(request.cookies) == {"a": "1", "b": "c= d"}
+    parse.assert_called_once_with('a=1; b="c= d"; e="')
+
+
+def test_a_long_boundary_is_refused() -> None:
+    def form(boundary: str) -> object:
+        headers = {"Content-Type": f"multipart/form-data; boundary={boundary}"}
+        body = f"--{boundary}--".encode()
+        return Request(method="POST", path="/", headers=headers, body=body).form()
+
+    assert not form("b" * 200)
+    with pytest.raises(Refused, match="200 characters"):
+        form("b" * 201)
