@@ -23,7 +23,7 @@ from allauth.core.exceptions import ImmediateHttpResponse
 from django.conf import settings
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.contrib.sessions.middleware import SessionMiddleware
-from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, JsonResponse
+from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, JsonResponse, QueryDict
 from django.shortcuts import render
 
 from nuntwist.accounts import database, limits
@@ -32,6 +32,10 @@ from nuntwist.accounts.guests import View
 from nuntwist.accounts.limits import DAY, HOUR, RateLimit, SlotQueue, Slots
 
 MAX_PARAMETER_BYTES = 2000
+MAX_FORM_BYTES = 8192
+"""The limit for the query and the body together, before they are decoded."""
+MAX_SCRIPT_FORM_BYTES = 1024
+"""The same for ``JSON_PATHS``, which take at most a user id, but allow more requests."""
 MIN_TOKENS_A_MINUTE = 3000
 """Enough for a hall of 1,400 guests at one IP address who all open a page and then reload it."""
 HOUSEHOLD_PREFIX = 56
@@ -285,7 +289,7 @@ def limit_requests(application: WSGIApplication) -> WSGIApplication:
 
 
 def request_middleware(view: View) -> View:
-    """Refuse unsupported HTTP methods, long parameters, and concurrent changes to one session.
+    """Refuse unsupported methods, multipart or long forms, and concurrent changes to one session.
 
     The number of wrong sign-in codes is stored in the session. Concurrent guesses would overwrite
     each other's count, and so count as one.
@@ -295,11 +299,12 @@ def request_middleware(view: View) -> View:
         # Django checks no CSRF token for OPTIONS, which django-allauth would treat as a POST.
         if request.method not in ("GET", "HEAD", "POST"):
             return HttpResponseNotAllowed(["GET", "HEAD", "POST"])
-        values = [*request.GET.values(), *request.POST.values()]
-        if any(len(str(value).encode(errors="replace")) > MAX_PARAMETER_BYTES for value in values):
-            reason = f"A parameter has more than {MAX_PARAMETER_BYTES} bytes."
-            _log_refusal(f"{reason} This limit is fixed.", _client(request))
-            return refusal(request, reason, 400)
+        if request.content_type == "multipart/form-data":
+            reason = "Send the form as application/x-www-form-urlencoded."
+            return _form_refusal(request, reason, 415)
+        if excess := _exceeded_size(request):
+            _log_refusal(f"{excess} This limit is fixed.", _client(request))
+            return _form_refusal(request, excess, 400)
         session_key = request.COOKIES.get(settings.SESSION_COOKIE_NAME)
         may_write = request.method == "POST" or request.path.endswith("/callback/")
         if not session_key or not may_write or request.path in JSON_PATHS:
@@ -316,6 +321,24 @@ def request_middleware(view: View) -> View:
         return refusal(request, "Your previous request is still running. Try again.", 429)
 
     return respond
+
+
+def _form_refusal(request: HttpRequest, reason: str, status: int) -> HttpResponse:
+    # The error page looks for the parameter "next", which would parse the form after all.
+    request.GET = QueryDict()
+    request.POST = QueryDict()
+    return refusal(request, reason, status)
+
+
+def _exceeded_size(request: HttpRequest) -> str | None:
+    """Return why the parameters of a request are too long; None if they are not."""
+    max_bytes = MAX_SCRIPT_FORM_BYTES if request.path in JSON_PATHS else MAX_FORM_BYTES
+    if len(request.META["QUERY_STRING"]) + len(request.body) > max_bytes:
+        return f"The query and the body have more than {max_bytes} bytes."
+    values = [*request.GET.values(), *request.POST.values()]
+    if any(len(str(value).encode(errors="replace")) > MAX_PARAMETER_BYTES for value in values):
+        return f"A parameter has more than {MAX_PARAMETER_BYTES} bytes."
+    return None
 
 
 @contextmanager

@@ -48,6 +48,7 @@ else:
 ALLOWED_HOSTS = ["*" if CONFIG.is_development else CONFIG.host]
 CSRF_TRUSTED_ORIGINS = [CONFIG.origin]
 CSRF_FAILURE_VIEW = "nuntwist.accounts.proxies.csrf_failure"
+DATA_UPLOAD_MAX_NUMBER_FIELDS = 100
 ROOT_URLCONF = "nuntwist.accounts.urls"
 INSTALLED_APPS = [
     "nuntwist.accounts",
@@ -116,7 +117,7 @@ SESSION_COOKIE_AGE = 90 * 24 * 3600
 SESSION_COOKIE_SECURE = CONFIG.origin.startswith("https:")
 CSRF_COOKIE_SECURE = SESSION_COOKIE_SECURE
 # Browsers accept a cookie with the __Host- prefix only from this exact host, so another subdomain
-# cannot set one.
+# cannot set one. The module ``server`` lists the cookies that reach Django.
 _prefix = "__Host-" if SESSION_COOKIE_SECURE else ""
 SESSION_COOKIE_NAME = f"{_prefix}session"
 GUEST_COOKIE_NAME = f"{_prefix}guest"

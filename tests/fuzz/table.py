@@ -27,6 +27,7 @@ _ROWS: Final = (
     Target("upgrade", "the request for an upgrade", wire.handshake, None, 1 << 15),
     Target("http", "HTTP requests, to a whole node", wire.http, None, 1 << 15),
     Target("routes", "every HTTP route with its headers, files too", wire.routes, None, 1 << 15),
+    Target("accounts-head", "a request to the accounts server", texts.accounts_head, None, 1 << 15),
     Target("small-frames", "small WebSocket frames, in bulk", wire.small_frames),
     Target("deflated", "compressed frames, to a whole node", wire.deflated, None, 1 << 13),
     Target("inflate", "a compressed message, and offers of compression", wire.inflate),

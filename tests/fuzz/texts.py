@@ -8,9 +8,12 @@ import math
 import re
 from typing import Any
 
+from waitress.adjustments import Adjustments
+
 from nuntwist.access.tokens import secrets
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.access.tokens.user_ids import escaped
+from nuntwist.accounts.server import MAX_HEADER_BYTES, ReducingParser
 from nuntwist.accounts.user_file import UserFile, UserFileError, read_users
 from nuntwist.base.addresses import (
     client_endpoint,
@@ -38,6 +41,16 @@ def users(data: bytes) -> None:
     for user in file.users:
         assert user.line not in file.errors
         assert escaped(user.id) == user.id
+
+
+def accounts_head(data: bytes) -> None:
+    """Check that Django gets no long header, no quoted cookie and no parameter of a media type."""
+    parser = ReducingParser(Adjustments())
+    parser.received(data)
+    headers = dict(parser.headers)
+    assert '"' not in headers.pop("COOKIE", "")
+    assert ";" not in headers.get("CONTENT_TYPE", "")
+    assert all(len(value) <= MAX_HEADER_BYTES for value in headers.values())
 
 
 def address(data: bytes) -> None:

@@ -382,6 +382,10 @@ def valid() -> dict[str, list[bytes]]:
         "upgrade": [_UPGRADE + client_frame(b"ping"), _UPGRADE.replace(b"13", b"99"), _REQUEST],
         "http": [_REQUEST, _CHUNKED, _REQUEST.replace(b"44", b"4400"), b"HEAD / HTTP/1.0\r\n\r\n"],
         "routes": [request(*route) for route in ROUTES],
+        "accounts-head": [
+            request(b"POST /accounts/token?a=1", [b'Cookie: a="b"; messages=c:d'], b""),
+            request(b"GET /", [b"Content-Type: a/b; c=d", b"X-Forwarded-For: ::1, ::2"], b"a=1"),
+        ],
         "small-frames": _FRAMES,
         "deflated": [
             compressed_frame(_SET) * 2 + client_frame(_SET) + compressed_frame(b""),

@@ -19,7 +19,7 @@ from datetime import UTC, datetime
 from importlib import import_module
 from typing import Any
 from unittest import mock
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs, urlencode, urlsplit
 
 import django
 import pytest
@@ -75,6 +75,11 @@ class Browser(Client):
 
     def request(self, **request: Any) -> Any:
         return super().request(**request | {"wsgi.url_scheme": self.scheme})
+
+    def post(self, path: Any, data: Any = None, *_: Any, **options: Any) -> Any:
+        """Send a URL-encoded form, as a browser does. Django's client would send multipart."""
+        body = urlencode(data or {}, doseq=True)
+        return super().post(path, body, "application/x-www-form-urlencoded", **options)
 
     def ask(self, email: str, **fields: str) -> Any:
         return self.post(LOGIN, {"email": email, **fields})

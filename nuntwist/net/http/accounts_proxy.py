@@ -48,8 +48,6 @@ TIMEOUT_SECONDS: Final = 60
 IDLE_SECONDS: Final = 2
 """How long an unused connection stays open. The server must never be the first to close it."""
 _REQUEST_HEADERS: Final = (
-    b"accept",
-    b"accept-language",
     b"content-type",
     b"cookie",
     b"origin",
@@ -57,7 +55,7 @@ _REQUEST_HEADERS: Final = (
     b"user-agent",
     b"x-csrftoken",
 )
-"""The only headers of a client that are forwarded."""
+"""The only headers of a client that are forwarded. The server reduces them further."""
 _SET_BY_NODE: Final = (b"Date", b"Server")
 _Response = tuple[IResponse, bytes]
 

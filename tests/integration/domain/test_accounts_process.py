@@ -53,6 +53,9 @@ def test_the_server_prints_codes_logs_once_stops_cleanly_and_deletes_expired_ses
         fields = {"email": "ann@a.test", "csrfmiddlewaretoken": client.cookies["csrftoken"]}
         client.post("login/", data=fields)
         assert child.stdout.readline().startswith("The code for ann@a.test is ")
+        crafted = {"Origin": "http://localhost:3013", "Content-Type": "a/b; c*=unknown''%61"}
+        assert client.post("token", headers=crafted).status_code == 200
+        assert "a path of up to" in client.get("a" * 200).text
         for host in ("one.test", "two.test"):
             assert client.post("token", headers={"Host": host}).status_code == 400
         child.terminate()

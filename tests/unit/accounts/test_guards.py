@@ -38,6 +38,21 @@ def test_an_unused_or_long_parameter_is_refused(
     assert not server.rows("sessions.Session")
 
 
+@pytest.mark.parametrize(("path", "max_bytes"), [(LOGIN, 8192), ("/accounts/token", 1024)])
+def test_the_query_and_the_body_share_a_limit(path: str, max_bytes: int) -> None:
+    half = "%" * (max_bytes // 2)
+    stranger = Browser("10.6.6.6")
+    assert stranger.generic("POST", f"{path}?{half}", half).status_code == 200
+    assert f"more than {max_bytes} bytes" in stranger.generic("POST", f"{path}?{half}%", half).text
+    assert stranger.post(f"{path}?{'a&' * 100}").status_code == 400
+
+
+def test_a_multipart_form_is_refused_with_the_remedy() -> None:
+    response = Browser("10.6.6.6").generic("POST", LOGIN, "--b--", "Multipart/Form-Data")
+    assert response.status_code == 415
+    assert "application/x-www-form-urlencoded" in response.text
+
+
 def test_only_a_post_with_a_csrf_token_stores_a_session(server: Server) -> None:
     stranger = Browser("10.6.6.6", enforce_csrf_checks=True)
     for route in ("", "login/", "login/code/", "logout/", "sessions/", "keys", "token", "delete"):
