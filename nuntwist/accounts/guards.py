@@ -29,7 +29,16 @@ from django.shortcuts import render
 from nuntwist.accounts import database, limits
 from nuntwist.accounts.config import MAX_QUEUED, THREADS, WORKING_THREADS
 from nuntwist.accounts.guests import View
-from nuntwist.accounts.limits import DAY, HOUR, RateLimit, SlotQueue, Slots
+from nuntwist.accounts.limits import (
+    CUSTOMER_PREFIX,
+    DAY,
+    HOUR,
+    HOUSEHOLD_PREFIX,
+    ClientRateLimit,
+    RateLimit,
+    SlotQueue,
+    Slots,
+)
 
 MAX_PARAMETER_BYTES = 2000
 MAX_FORM_BYTES = 8192
@@ -38,11 +47,6 @@ MAX_SCRIPT_FORM_BYTES = 1024
 """The same for ``JSON_PATHS``, which take at most a user id, but allow more requests."""
 MIN_TOKENS_A_MINUTE = 3000
 """Enough for a hall of 1,400 guests at one IP address who all open a page and then reload it."""
-HOUSEHOLD_PREFIX = 56
-"""The IPv6 network that a household usually gets. It must not use up the mail of the whole site."""
-CUSTOMER_PREFIX = 48
-"""The largest IPv6 network that one customer gets. Strangers can share one too, so it counts as a
-client only in the limits for a single e-mail address."""
 JSON_PATHS = ("/accounts/token", "/accounts/delete")
 _logger = logging.getLogger(__name__)
 _mails_a_day = settings.CONFIG.mails_a_day
@@ -59,6 +63,13 @@ MAIL_OF_CLIENT = RateLimit(
     advice="A client has asked for too many codes. If many people share its address, raise"
     " ACCOUNTS_MAILS_A_DAY.",
 )
+# There is no hourly limit, because a whole campus may sign in at the start of a lecture.
+MAIL_OF_NETWORK = RateLimit(
+    {DAY: _mails_a_day // 2},
+    refusal=MAIL_OF_CLIENT.refusal,
+    advice="An IPv6 /48 network has asked for half of a day's codes. If many people share it, raise"
+    " ACCOUNTS_MAILS_A_DAY.",
+)
 MAIL_TO_MAILBOX = RateLimit(
     {HOUR: 20, DAY: 40},
     refusal="Too many codes were sent to this address.",
@@ -70,13 +81,13 @@ MAIL_OF_CLIENT_TO_MAILBOX = RateLimit(
     advice="A client has asked for too many codes for one mailbox. This limit is fixed. If many"
     " clients reach it, check that the mail arrives.",
 )
-PASSWORD_FORMS = RateLimit(
+PASSWORD_FORMS = ClientRateLimit(
     {HOUR: 600},
     refusal="Too many passwords have come from your network. You can still sign in with a code.",
     advice="A client has sent too many passwords. This limit is fixed.",
 )
 _TOO_MANY_GUESSES = "Too many wrong passwords were entered. You can still sign in with a code."
-GUESSES_OF_CLIENT = RateLimit(
+GUESSES_OF_CLIENT = ClientRateLimit(
     {HOUR: 100, DAY: 400},
     refusal=_TOO_MANY_GUESSES,
     advice="A client has sent too many wrong passwords. This limit is fixed.",
@@ -92,30 +103,30 @@ GUESSES_OF_CLIENT_AT_ACCOUNT = RateLimit(
     refusal=_TOO_MANY_GUESSES,
     advice="A client has sent too many wrong passwords for one account. This limit is fixed.",
 )
-GUESTS = RateLimit(
+GUESTS = ClientRateLimit(
     {HOUR: settings.CONFIG.guests_an_hour},
     refusal="Too many guests have come from your network. You can still sign in.",
     advice="A client has created too many guests. If many people share its address, raise"
     " ACCOUNTS_GUESTS_AN_HOUR.",
 )
-PROVIDER_SIGN_INS = RateLimit(
+PROVIDER_SIGN_INS = ClientRateLimit(
     {HOUR: 300},
     refusal="Too many sign-ins have come from your network. You can still sign in with a code.",
     advice="A client has begun too many sign-ins with a provider. This limit is fixed.",
 )
-DELETIONS = RateLimit(
+DELETIONS = ClientRateLimit(
     {HOUR: 30},
     refusal="Too many accounts were deleted from your network.",
     advice="A client has deleted too many users. This limit is fixed.",
 )
-FORM_REQUESTS = RateLimit(
+FORM_REQUESTS = ClientRateLimit(
     {20: 600},
     refusal="Too many requests have come from your network. Try again in a few seconds.",
     advice="A client sends too many requests for forms. This limit is fixed.",
 )
 # Guests who have arrived in the same minute also renew their tokens in the same minute.
 _tokens_a_minute = max(MIN_TOKENS_A_MINUTE, settings.CONFIG.guests_an_hour)
-TOKEN_REQUESTS = RateLimit(
+TOKEN_REQUESTS = ClientRateLimit(
     {60: _tokens_a_minute},
     refusal="Too many requests have come from your network. Try again in a minute.",
     advice="A client has asked for too many tokens in a minute. If many people share its address,"
@@ -159,10 +170,10 @@ def _client(request: HttpRequest, prefix: int = 64) -> str:
     return limits.client_of(request.META["REMOTE_ADDR"], prefix)
 
 
-def count(request: HttpRequest, limit: RateLimit) -> None:
+def count(request: HttpRequest, limit: ClientRateLimit) -> None:
     """Count a request against a rate limit for the client's IP address. If the limit is reached,
     end the request with status 429."""
-    _take(request, {limit: _client(request)})
+    _take(request, limit.keys_of(request.META["REMOTE_ADDR"]))
 
 
 def count_mail(request: HttpRequest, email: str) -> None:
@@ -183,6 +194,7 @@ def _keys_of_sent_mail(request: HttpRequest, email: str) -> dict[RateLimit, str]
     mailbox = limits.mailbox_of(email)
     return {
         ALL_MAIL: "",
+        MAIL_OF_NETWORK: _client(request, CUSTOMER_PREFIX),
         MAIL_TO_MAILBOX: mailbox,
         MAIL_OF_CLIENT_TO_MAILBOX: f"{_client(request, CUSTOMER_PREFIX)} {mailbox}",
     }
@@ -201,7 +213,7 @@ def counted_guess(request: HttpRequest, email: str, hashes: Iterable[str]) -> It
     subject = " ".join([email.lower(), *hashes])
     account = hashlib.blake2s(subject.encode(), digest_size=12).hexdigest()
     keys = {
-        GUESSES_OF_CLIENT: _client(request),
+        **GUESSES_OF_CLIENT.keys_of(request.META["REMOTE_ADDR"]),
         GUESSES_AT_ACCOUNT: account,
         GUESSES_OF_CLIENT_AT_ACCOUNT: f"{_client(request, CUSTOMER_PREFIX)} {account}",
     }
@@ -269,14 +281,14 @@ def limit_requests(application: WSGIApplication) -> WSGIApplication:
     """
 
     def respond(environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
-        client = limits.client_of(environ["REMOTE_ADDR"])
+        ip_address = environ["REMOTE_ADDR"]
         is_json = environ["PATH_INFO"] in JSON_PATHS
-        keys = {TOKEN_REQUESTS if is_json else FORM_REQUESTS: client}
+        keys = (TOKEN_REQUESTS if is_json else FORM_REQUESTS).keys_of(ip_address)
         reached = None if settings.CONFIG.is_development else limits.take(keys)
         if reached is None:
             return application(environ, start_response)
         limit, seconds = reached
-        _log_refusal(limit.advice, client)
+        _log_refusal(limit.advice, keys[limit])
         body = json.dumps({"error": limit.refusal}) if is_json else limit.refusal
         headers = [
             ("Content-Type", "application/json" if is_json else "text/plain"),

@@ -7,6 +7,7 @@ report how long to wait. The e-mail limits need all three.
 from __future__ import annotations
 
 import ipaddress
+import itertools
 import logging
 import threading
 import time
@@ -17,11 +18,23 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
+from nuntwist.base.recent import Recent
+
 HOUR = 3600
 DAY = 24 * HOUR
 MAX_KEYS = 50_000
 """The maximum number of keys (such as client addresses) that one rate limit tracks. Beyond that, it
 evicts the key that has been idle the longest."""
+HOUSEHOLD_PREFIX = 56
+"""The IPv6 network that a household usually gets."""
+CUSTOMER_PREFIX = 48
+"""The largest IPv6 network that one customer gets. A campus, or many phones of a mobile carrier,
+can share one too."""
+NETWORK_FACTORS = {HOUSEHOLD_PREFIX: 2, CUSTOMER_PREFIX: 4}
+"""How many times the limit of one client an IPv6 network gets. A client thus cannot use up the
+limit of its household, nor a household that of its neighbours."""
+REMEMBERED_TURNS = 1_000
+"""The number of clients and networks whose last turn at a slot is remembered."""
 _lock = threading.Lock()
 
 QUEUE_SECONDS = 40
@@ -38,6 +51,11 @@ def client_of(ip_address: str, prefix: int = 64) -> str:
     except ValueError:
         return ip_address
     return str(parsed.ipv4_mapped or ipaddress.IPv6Network((int(parsed), prefix), strict=False))
+
+
+def _network_of(client: str) -> str:
+    """Return the /48 of an IPv6 client; any other client is its own network."""
+    return client_of(client.partition("/")[0], CUSTOMER_PREFIX)
 
 
 def mailbox_of(email: str) -> str:
@@ -96,6 +114,30 @@ class RateLimit:
         del self._events.get(key, [])[-1:]
 
 
+class ClientRateLimit(RateLimit):
+    """A rate limit for each client, with higher limits for the IPv6 networks around it."""
+
+    def __init__(self, counts: Mapping[int, int], *, refusal: str, advice: str) -> None:
+        super().__init__(counts, refusal=refusal, advice=advice)
+        self._of_networks = {
+            prefix: RateLimit(
+                {window: factor * count for window, count in counts.items()},
+                refusal=refusal,
+                advice=f"{advice} The count is that of its whole IPv6 /{prefix} network.",
+            )
+            for prefix, factor in NETWORK_FACTORS.items()
+        }
+
+    def keys_of(self, ip_address: str) -> dict[RateLimit, str]:
+        """Return the argument of ``take`` that counts an event of an IP address."""
+        client = client_of(ip_address)
+        keys: dict[RateLimit, str] = {self: client}
+        if ":" in client:
+            for prefix, limit in self._of_networks.items():
+                keys[limit] = client_of(ip_address, prefix)
+        return keys
+
+
 def take(keys: Mapping[RateLimit, str]) -> tuple[RateLimit, float] | None:
     """Count one event against several rate limits atomically: if any limit is reached, none is
     charged.
@@ -125,6 +167,7 @@ def give_back(keys: Mapping[RateLimit, str]) -> None:
 @dataclass(eq=False)
 class _QueuedThread:
     key: str
+    network: str
     slots: Slots
     woken: threading.Event
     has_slot: bool = False
@@ -132,7 +175,8 @@ class _QueuedThread:
 
 class SlotQueue:
     """The threads that wait for a slot. As in :mod:`nuntwist.base.fair_limiter`, a full queue
-    refuses the newest request of the key that has the most. The caller holds the lock."""
+    refuses the newest request of the key that has the most, within the network that has the most.
+    The caller holds the lock."""
 
     def __init__(self, size: int) -> None:
         self._size = size
@@ -142,7 +186,9 @@ class SlotQueue:
         """Queue a request, and refuse one if the queue is then too long."""
         self.waiters.append(waiter)
         if len(self.waiters) > self._size:
-            [(longest, _)] = Counter(other.key for other in self.waiters).most_common(1)
+            [(network, _)] = Counter(other.network for other in self.waiters).most_common(1)
+            keys = Counter(other.key for other in self.waiters if other.network == network)
+            [(longest, _)] = keys.most_common(1)
             self.wake(next(other for other in reversed(self.waiters) if other.key == longest))
 
     def wake(self, waiter: _QueuedThread) -> None:
@@ -155,8 +201,8 @@ class SlotQueue:
 class Slots:
     """Limits the number of concurrent requests, per key and in total.
 
-    :param queue: limits the requests that wait for a slot. They get one in the order of their
-        arrival, as far as the limit of their key allows. Without a queue, no request waits.
+    :param queue: limits the requests that wait for a slot. The network that was served least
+        recently goes next, and within it the key that was. Without a queue, no request waits.
     """
 
     def __init__(self, *, for_each: int, total: int, queue: SlotQueue | None = None) -> None:
@@ -164,6 +210,8 @@ class Slots:
         self._total = total
         self._queue = queue
         self._running: Counter[str] = Counter()
+        self._turns = itertools.count(1)
+        self._last_turns = Recent[str, int](REMEMBERED_TURNS)
 
     @contextmanager
     def hold(self, key: str) -> Iterator[bool]:
@@ -182,7 +230,7 @@ class Slots:
                 return True
             if self._queue is None:
                 return False
-            waiter = _QueuedThread(key, self, threading.Event())
+            waiter = _QueuedThread(key, _network_of(key), self, threading.Event())
             self._queue.add(waiter)
         waiter.woken.wait(QUEUE_SECONDS)
         with _lock:
@@ -193,14 +241,20 @@ class Slots:
         is_free = self._running[key] < self._for_each and self._running.total() < self._total
         if is_free:
             self._running[key] += 1
+            turn = next(self._turns)
+            self._last_turns[key] = turn
+            self._last_turns[_network_of(key)] = turn
         return is_free
+
+    def _start_order(self, waiter: _QueuedThread) -> tuple[int, int]:
+        return self._last_turns.get(waiter.network, 0), self._last_turns.get(waiter.key, 0)
 
     def _release(self, key: str) -> None:
         with _lock:
             self._running -= Counter([key])
             if self._queue is None:
                 return
-            for waiter in self._queue.waiters:
+            for waiter in sorted(self._queue.waiters, key=self._start_order):
                 if waiter.slots is self and self._take(waiter.key):
                     waiter.has_slot = True
                     self._queue.wake(waiter)

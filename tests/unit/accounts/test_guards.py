@@ -16,6 +16,7 @@ from django.conf import settings
 
 from nuntwist.accounts import config, limits
 from nuntwist.accounts.limits import OnceAMinute
+from nuntwist.accounts.sign_up import SignUpPolicy
 from nuntwist.net.http import accounts_proxy
 from tests.support.accounts_server import CODE, LOGIN, Browser, Server, last_code
 from tests.support.accounts_server import server as server  # a fixture
@@ -162,8 +163,10 @@ def test_a_slow_service_occupies_a_limited_number_of_threads(
     assert f"{service}. This limit is fixed" in caplog.text
 
 
-def test_a_class_queues_in_order_and_a_newcomer_replaces_its_last_request(server: Server) -> None:
-    slots = server.module("guards").WAITING["the mail server"]
+def served(server: Server, clients: list[str], earlier: list[str]) -> list[int]:
+    """Queue a request of each client for one slot, and return their numbers in the order in which
+    they get it. The ``earlier`` clients have had a turn, and the last of them holds the slot."""
+    slots = limits.Slots(for_each=1, total=1, queue=limits.SlotQueue(config.MAX_QUEUED))
     has_arrived = threading.Semaphore(0)
     outcomes = []
 
@@ -173,22 +176,71 @@ def test_a_class_queues_in_order_and_a_newcomer_replaces_its_last_request(server
             return super().wait()
 
     def send(number: int) -> None:
-        with slots.hold("newcomer" if number == 41 else "class") as has_slot:
+        with slots.hold(clients[number]) as has_slot:
             outcomes.append((number, has_slot))
 
     server.monkeypatch.setattr(limits, "threading", mock.Mock(Event=Turn))
-    threads = [threading.Thread(target=send, args=[number], daemon=True) for number in range(42)]
-    with ExitStack() as sending:
-        for number in range(7):
-            sending.enter_context(slots.hold(f"other {number}"))
-        with slots.hold("class"):
-            for thread in threads:
-                thread.start()
-                has_arrived.acquire()
+    numbers = range(len(clients))
+    threads = [threading.Thread(target=send, args=[number], daemon=True) for number in numbers]
+    for client in earlier:
+        with slots.hold(client):
+            pass
+    with slots.hold(earlier[-1]):
         for thread in threads:
-            thread.join()
-    assert {number for number, has_slot in outcomes if not has_slot} == {39, 40}
-    assert [number for number, has_slot in outcomes if has_slot] == [*range(39), 41]
+            thread.start()
+            has_arrived.acquire()
+    for thread in threads:
+        thread.join()
+    return [number for number, has_slot in outcomes if has_slot]
+
+
+def test_a_class_queues_in_order_and_a_newcomer_replaces_its_last_request(server: Server) -> None:
+    assert served(server, ["class"] * 41 + ["newcomer"], ["class"]) == [41, *range(39)]
+
+
+def test_a_newcomer_goes_before_the_guesses_of_30_addresses(server: Server) -> None:
+    attackers = [f"10.6.6.{number}" for number in range(30)]
+    assert served(server, [*attackers, *attackers, "10.0.0.1"], attackers)[0] == 60
+
+
+def test_the_clients_of_a_48_share_their_turns_and_displace_nobody_else(server: Server) -> None:
+    attackers = [f"2001:db8:0:{number}00::/64" for number in range(1, 50)]
+    order = served(server, ["10.0.0.1"] * 3 + attackers, attackers[:1])
+    assert order[:6:2] == [0, 1, 2]
+
+
+def test_a_client_goes_before_the_guesses_of_its_neighbour_in_a_48(server: Server) -> None:
+    attacker = ["2001:db8:0:1::/64"]
+    assert served(server, [*attacker * 40, "2001:db8:0:2::/64"], attacker)[0] == 40
+
+
+@pytest.mark.parametrize(
+    ("address", "allowed"),
+    [
+        ("2001:db8::{}", 10),
+        ("2001:db8:0:{}::1", 20),
+        ("2001:db8:0:{}00::1", 40),
+        ("2001:db8:{}::1", 99),
+        ("::ffff:10.0.0.{}", 99),
+    ],
+)
+def test_an_ipv6_network_gets_a_multiple_of_a_clients_limit(address: str, allowed: int) -> None:
+    limit = limits.ClientRateLimit({60: 10}, refusal="", advice="")
+    refusals = [limits.take(limit.keys_of(address.format(number))) for number in range(99)]
+    assert refusals.count(None) == allowed
+
+
+def test_a_48_gets_half_of_a_days_codes_at_once_and_leaves_the_rest(
+    server: Server, caplog: pytest.LogCaptureFixture
+) -> None:
+    server.configure(sign_up=SignUpPolicy.parse("closed"))
+    for number in range(999):
+        request = mock.Mock(META={"REMOTE_ADDR": f"2001:db8:0:{number % 30}00::1"})
+        server.module("guards").count_mail(request, f"{number}@a.test")
+    assert Browser("2001:db8:0:aa00::1").ask("ann@a.test").status_code == 302
+    assert Browser("2001:db8:0:bb00::1").ask("bob@a.test").status_code == 429
+    assert "/48 network has asked for half" in caplog.text
+    assert Browser("2001:db8:1::1").ask("bob@a.test").status_code == 302
 
 
 def test_each_connection_of_a_node_has_a_thread() -> None:
