@@ -19,7 +19,7 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import plain_field
 from nuntwist.database.queries.query import IndexQuery
 from nuntwist.database.ranges import Ranges, intersection, matched_by
-from nuntwist.errors import CommandError, Error, ErrorKind, shorten
+from nuntwist.errors import RULES_CHANGED, CommandError, Error, ErrorKind, shorten
 
 NO_RULES: Final = Rules(b"none")
 _NO_RULE: Final = KeyRule(NO_VARIABLES, {})
@@ -135,11 +135,22 @@ class VisitorPolicy(Policy):
 
     def banning(self) -> Condition | None:
         """Return the first condition of the setting ``banned`` that the visitor meets; None if the
-        visitor is not banned.
+        visitor is not banned. Every entrance learns of a ban from this method.
 
         :raise CommandError: if the result needs the key index, which is still being built.
         """
         return self._first_met(self.rules.banned)
+
+    def effective_principal(self) -> Principal:
+        """Return the visitor as an HTTP route sees it. No rule protects a route, so a banned user
+        appears as signed out.
+
+        :raise CommandError: if the rules have changed since the login, or the result needs the key
+            index, which is still being built.
+        """
+        if self.rules is NO_RULES:
+            raise CommandError(RULES_CHANGED)
+        return Principal() if self.banning() else self.principal
 
     def is_superuser(self) -> bool:
         """Whether the visitor meets a condition of the setting ``superusers``, and is not banned.

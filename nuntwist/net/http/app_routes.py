@@ -16,13 +16,14 @@ from twisted.python.failure import Failure
 from twisted.web.server import NOT_DONE_YET
 
 from nuntwist.access.policy import Principal
+from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.access.tokens.user_ids import anonymous_secret
 from nuntwist.app.routes.matching import Endpoint
 from nuntwist.app.routes.messages import WITHOUT_BODY, Request, Response
 from nuntwist.app.routes.runner import Routes
 from nuntwist.base.fair_limiter import Overloaded
-from nuntwist.errors import Error, ErrorKind
+from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.request import HttpRequest
 from nuntwist.net.http.responses import PLAIN_TEXT, send_response
@@ -135,8 +136,9 @@ def _allow_request(request: HttpRequest, endpoints: Mapping[str, Endpoint]) -> N
 class _Authentication(HttpExchange):
     """A session that only logs in, to learn whose token a request has.
 
-    :param proceed: gets the principal, which is empty if the token is invalid. It is not called if
-        the node cannot decide that now; the client is then told to retry.
+    :param proceed: gets the principal, which is empty unless the token is that of a visitor who is
+        not banned. It is not called if the node cannot decide that now; the client is then told to
+        retry.
     """
 
     def __init__(
@@ -158,11 +160,20 @@ class _Authentication(HttpExchange):
 
     def on_response(self, call: Call, result: Any) -> None:
         if not isinstance(result, Error):
-            self._outcome = self.session.identity.principal
+            self._outcome = self._visitor()
         elif result.kind in (ErrorKind.UNAVAILABLE, ErrorKind.RATE_LIMITED):
             self._outcome = result
         else:
             self._outcome = Principal()
+
+    def _visitor(self) -> Principal | Error:
+        policy = self.session.identity.policy
+        if not isinstance(policy, VisitorPolicy):
+            return Principal()
+        try:
+            return policy.effective_principal()
+        except CommandError as error:
+            return error.error
 
     def respond(self) -> None:
         self.finished()
