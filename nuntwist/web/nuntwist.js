@@ -20,13 +20,16 @@ import { Watches } from "./watches.js";
 export { NuntwistError, REMOVE };
 
 /** @import { Call } from "./requests.js" */
-/** @import { InputValue, StoredValue, Typed } from "./typed.js" */
+/** @import { FunctionName, FunctionResult, InputValue, StoredValue, Typed } from "./typed.js" */
 /** What `connect<Schema>()` returns.
  * @template Schema @typedef {Typed<Schema>} TypedDatabase */
 /** The type of the value that a client reads from a key, or from the keys of a pattern.
  * @template Schema, Key @typedef {StoredValue<Schema, Key>} ValueOf */
 /** The type of a key's value as a client writes it, without the fields that the node fills in.
  * @template Schema, Key @typedef {InputValue<Schema, Key>} InputOf */
+/** The result of a query function or a transaction function: `ResultOf<Schema, "spending">`.
+ * @template Schema @template {FunctionName<Schema>} Name
+ * @typedef {FunctionResult<Schema, Name>} ResultOf */
 /**
  * @typedef {{if_version?: string, if_exists?: boolean, ttl_ms?: number, ephemeral?: boolean,
  *   keep_ttl?: boolean, signal?: AbortSignal}} Options

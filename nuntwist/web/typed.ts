@@ -137,6 +137,9 @@ type Signature<S, Name> = Part<Part<S, "functions">, Name>;
 export type QueryName<S> = S extends { queries: infer Queries } ? keyof Queries : never;
 export type QueryArguments<S, Name> = Part<Part<Part<S, "queries">, Name>, "args">;
 export type QueryResult<S, Name> = Part<Part<Part<S, "queries">, Name>, "returns">;
+/** The names of the query functions and the transaction functions. */
+export type FunctionName<S> = QueryName<S> | keyof Part<S, "functions">;
+export type FunctionResult<S, Name> = QueryResult<S, Name> | Part<Signature<S, Name>, "returns">;
 /** The names of the query functions that return a page of results. */
 export type PagedName<S, Name = QueryName<S>> = Name extends string
   ? QueryResult<S, Name> extends { items: unknown[]; ids: string[]; end: string }

@@ -1,12 +1,12 @@
 // Hooks for React. types/react.d.ts documents them, and docs/guide/react.md shows their use.
 
-import { useEffect, useMemo, useState, useSyncExternalStore } from "react";
+import { useEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
 import { follow, keepSubscribed, watchFileUrl } from "./watching.js";
 import { invalid, isAboutRights } from "../errors.js";
 import { checked, copyOf } from "../values.js";
 
 /** @import { Callback, Subscribe } from "./watching.js" */
-/** @import { Database } from "../types/nuntwist.js" */
+/** @import { Database, PagedList } from "../types/nuntwist.js" */
 /** @typedef {import("../types/react.js").Watched<unknown>} Watched */
 /**
  * What a hook remembers of its earlier watches.
@@ -175,7 +175,9 @@ export function useWatch(db, pattern, options) {
     pattern == null
       ? undefined
       : (db, tell, onError) => db.watch(pattern, /** @type {any} */ (query), tell, onError);
-  return useResult(db, start, texts, keepPreviousData);
+  const result = useResult(db, start, texts, keepPreviousData);
+  useWarning("useWatch", pattern, result.error);
+  return result;
 }
 
 /**
@@ -200,7 +202,9 @@ export function useCall(db, name, args = {}, options) {
       );
     };
   }
-  return useResult(db, start, texts, keepPreviousData);
+  const result = useResult(db, start, texts, keepPreviousData);
+  useWarning("useCall", name, result.error);
+  return result;
 }
 
 /**
@@ -225,10 +229,12 @@ export function usePages(db, name, args = {}, options) {
       );
   }
   const { data, error, retry } = useResult(db, start, texts);
+  const list = /** @type {PagedList<unknown> | undefined} */ (data);
+  useWarning("usePages", name, error ?? list?.error);
   return useMemo(() => {
     const status = error ? "failed" : "loading";
-    return data ?? { items: [], status, error, fromCache: false, loadMore: retry };
-  }, [data, error, retry]);
+    return list ?? { items: [], status, error, fromCache: false, loadMore: retry };
+  }, [list, error, retry]);
 }
 
 /** @param {Database | null | undefined} db @param {string | null | undefined} key */
@@ -236,7 +242,26 @@ export function useFileUrl(db, key) {
   /** @type {Subscribe | undefined} */
   const start =
     key == null ? undefined : (db, tell, onError) => watchFileUrl(db, key, tell, onError);
-  return useResult(db, start, [["key", textOf(key)]]);
+  const result = useResult(db, start, [["key", textOf(key)]]);
+  useWarning("useFileUrl", key, result.error);
+  return result;
+}
+
+/**
+ * Write a hook's error to the console, because a page that reads only `data` would seem to load
+ * for ever. A render or a retry with the same error does not repeat the warning.
+ * @param {string} hook @param {unknown} subject the key, the pattern or the name of the function
+ * @param {Error | undefined} error
+ */
+function useWarning(hook, subject, error) {
+  const lastWarning = useRef("");
+  useEffect(() => {
+    if (!error) return;
+    const call = typeof subject === "string" ? `${hook}("${subject}")` : hook;
+    const warning = `nuntwist: ${call} failed: ${error.message}`;
+    if (warning !== lastWarning.current) console.warn(warning);
+    lastWarning.current = warning;
+  }, [hook, subject, error]);
 }
 
 /**

@@ -227,7 +227,9 @@ function syncOf(prefix, { db, pattern, query }, running) {
         // longer be updated.
         show(new Map());
         truncated = false;
-        if (collection.status !== "error") markError(error);
+        if (collection.status === "error") return;
+        console.warn(`nuntwist: the collection of ${pattern} failed: ${error.message}`);
+        markError(error);
       },
     });
     const active = { retry: watch.retry, isTruncated: () => truncated };

@@ -1,10 +1,11 @@
 import { NuntwistError } from "./errors.js";
 import { REMOVE } from "./values.js";
 export { NuntwistError, REMOVE };
-import type { InputValue, StoredValue, Typed } from "./typed.js";
+import type { FunctionName, FunctionResult, InputValue, StoredValue, Typed } from "./typed.js";
 export type TypedDatabase<Schema> = Typed<Schema>;
 export type ValueOf<Schema, Key> = StoredValue<Schema, Key>;
 export type InputOf<Schema, Key> = InputValue<Schema, Key>;
+export type ResultOf<Schema, Name extends FunctionName<Schema>> = FunctionResult<Schema, Name>;
 export type Options = {
     if_version?: string;
     if_exists?: boolean;

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Window } from "happy-dom";
 import { connect } from "nuntwist";
-import { useCall, useFileUrl, usePages } from "nuntwist/react";
+import { useCall, useFileUrl, usePages, useWatch } from "nuntwist/react";
 import { createElement, StrictMode } from "react";
 
 globalThis.window = new Window();
@@ -114,6 +114,31 @@ test("readCall is a read, and wrong calls are refused", async (t) => {
   await record(db, "spending", {}).next("invalid");
   await record(db, "missing", {}).next("not_found");
 });
+
+for (const [useHook, subject] of [[useCall, "missing"], [usePages, "missing"], [useWatch, "hidden/*"], [useFileUrl, "hidden/1"]]) {
+  for (const token of subject === "missing" ? [undefined, "app-token"] : [undefined]) {
+    test(`${useHook.name} warns once of an error ${token ? "of the function" : "of the rules"}`, async (t) => {
+      const { db, sent } = await open(t, token);
+      const warn = t.mock.method(console, "warn", () => {});
+      const root = createRoot(document.createElement("div"));
+      t.after(() => root.unmount());
+      const results = [];
+      const last = () => results.at(-1);
+      const Probe = () => void results.push(useHook(db, subject));
+      const render = () => flushSync(() => root.render(createElement(StrictMode, null, createElement(Probe))));
+
+      render();
+      await until(() => last().error);
+      const { error, retry, loadMore } = last();
+      const watches = sent("watch").length;
+      (retry ?? loadMore)();
+      await until(() => sent("watch").length > watches && last().error && last().error !== error);
+      render();
+      const warnings = warn.mock.calls.map((call) => call.arguments[0]);
+      assert.deepEqual(warnings, [`nuntwist: ${useHook.name}("${subject}") failed: ${error.message}`]);
+    });
+  }
+}
 
 test("useCall compares arguments by content, and subscribes once despite errors", async (t) => {
   const { db, sent } = await open(t);

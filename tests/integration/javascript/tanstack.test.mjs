@@ -172,7 +172,10 @@ test("an insert does not overwrite a key, and an update does not recreate a remo
 });
 
 test("a refused watch is an error, and leaves no rows until the permission is restored", async (t) => {
+  const warn = t.mock.method(console, "warn", () => {});
   await assert.rejects(load(open(t, "limited"), "hidden/*"), { kind: "forbidden" });
+  assert.equal(warn.mock.callCount(), 1);
+  assert.match(warn.mock.calls[0].arguments[0], /the collection of hidden\/\* failed: ./);
   await admin("create-db taken taken-token");
   const db = open(t, "taken");
   await db.set("cards/1", {});

@@ -80,6 +80,7 @@ def hook(db, request):
 
 RIGHT = """
 import { connect, REMOVE, type InputOf, type TypedDatabase, type ValueOf } from "nuntwist";
+import type { ResultOf } from "nuntwist";
 import type { Schema } from "./schema.js";
 const db: TypedDatabase<Schema> = connect<Schema>({ database: "app" });
 declare const id: string;
@@ -117,6 +118,8 @@ db.transaction([id].map((key) => ({ op: "remove", key })));
 db.transaction([{ key: "games/1", value: "a" }, ...[id].map((key) => ({ key, value: 1 }))]);
 (await db.call("sit", { room: id }))[0].toFixed();
 db.call("leave");
+const seatedUsers: ResultOf<Schema, "seated"> = ["ann"];
+const takenSeats: ResultOf<Schema, "sit"> = [1];
 (await db.readCall("seated", { room: id }))[0].length;
 (await db.readCall("total")).toFixed();
 db.watchPages("seats", { room: id }, { size: 5 }, ({ items }) => items[0].length);
@@ -169,6 +172,9 @@ db.transaction([{ op: "increment", key: `games/${id}` }]);
 db.update("rooms/1", async (old) => old && { ...old, state: "shut" });
 db.call("sitt", { room: id });
 db.call("sit");
+const wrongUsers: ResultOf<Schema, "seated"> = [1];
+const wrongSeats: ResultOf<Schema, "sit"> = ["a"];
+type Misspelt = ResultOf<Schema, "sitt">;
 db.call("remind", { room: id });
 db.readCall("feed");
 db.call("seated", { room: id });
