@@ -55,6 +55,8 @@ class Principal(Struct, frozen=True, array_like=True, gc=False):
         empty.
     :ivar is_guest: whether the identity provider has marked the visitor as a guest. Guests do not
         meet the rule condition ``signed-in``.
+    :ivar is_forced: whether the admin acts as this visitor, and has authorised the request. A ban
+        and the rules of functions then do not apply. No token or claim can set this field.
     """
 
     user: bytes | None = None
@@ -65,6 +67,7 @@ class Principal(Struct, frozen=True, array_like=True, gc=False):
     roles: tuple[bytes, ...] = ()
     claims: bytes = b""
     is_guest: bool = False
+    is_forced: bool = False
 
     @property
     def is_visitor(self) -> bool:

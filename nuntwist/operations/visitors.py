@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from msgspec import structs
+
 from nuntwist.access.policy import Principal
 from nuntwist.access.rules.definitions import Rules
 from nuntwist.access.rules.parser import rules_of
@@ -16,7 +18,7 @@ from nuntwist.access.rules.requirements import listed_claims
 from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.access.tokens import user_ids
 from nuntwist.access.tokens.login_throttle import address_of
-from nuntwist.access.tokens.openid import is_guest
+from nuntwist.access.tokens.openid import is_guest, roles_of
 from nuntwist.access.tokens.verifier import without_unverified
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, Error, ErrorKind
@@ -43,14 +45,17 @@ def assumed_principal(
 ) -> Principal:
     """Return the principal that a visitor whom the admin describes would have after a login.
 
+    :param roles: the visitor has these in addition to the roles that the claims grant.
     :raise CommandError: if there are roles without a user, or the claims are too long.
     """
     if roles and user is None:
         raise CommandError(b"only a user has roles: name one")
-    # Drop the roles that the rules never mention, as a real login does.
-    known_roles = tuple(sorted(rules.roles.intersection(roles)))
     if claims is not None:
         claims = without_unverified(claims)
+    granted_roles = roles_of(user or b"", claims or {}, rules.providers)
+    all_roles = {*roles, *map(str.encode, granted_roles)}
+    # Drop the roles that the rules never mention, as a real login does.
+    known_roles = tuple(sorted(rules.roles & all_roles))
     listed = b"" if claims is None else listed_claims(rules, claims) or b"{}"
     guest = is_guest(user or b"", claims or {}, rules.providers)
     return Principal(user, rules=rules.digest, roles=known_roles, claims=listed, is_guest=guest)
@@ -140,6 +145,9 @@ class Visitors:
         rules = rules_of(database)
         if rules is None:
             raise CommandError(b"this database has no rules, so it has no visitors")
+        if visitor.force and not visitor.user:
+            raise CommandError(b"`force` needs a user: name one")
         user = visitor.user.encode() if visitor.user else None
         roles = [role.encode() for role in visitor.roles]
-        self.access.select(session, database, assumed_principal(rules, user, roles, visitor.claims))
+        principal = assumed_principal(rules, user, roles, visitor.claims)
+        self.access.select(session, database, structs.replace(principal, is_forced=visitor.force))

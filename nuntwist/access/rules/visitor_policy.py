@@ -139,7 +139,7 @@ class VisitorPolicy(Policy):
 
         :raise CommandError: if the result needs the key index, which is still being built.
         """
-        return self._first_met(self.rules.banned)
+        return None if self.principal.is_forced else self._first_met(self.rules.banned)
 
     def effective_principal(self) -> Principal:
         """Return the visitor as an HTTP route sees it. No rule protects a route, so a banned user

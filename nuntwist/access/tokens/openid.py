@@ -197,6 +197,17 @@ def is_guest(user: bytes, claims: Mapping[str, Any], providers: Sequence[Provide
     )
 
 
+def roles_of(user: bytes, claims: Mapping[str, Any], providers: Sequence[Provider]) -> list[str]:
+    """Return the roles that a token with these claims grants to a provider's user."""
+    return [
+        name
+        for provider in providers
+        if user.startswith(f"{provider.name}:".encode())
+        for name, role in provider.roles.items()
+        if _has_role(claims, role)
+    ]
+
+
 def _has_role(claims: Mapping[str, Any], role: Role) -> bool:
     found: object = claims
     for name in role.claim:

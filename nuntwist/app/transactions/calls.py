@@ -211,12 +211,12 @@ class Functions:
 
 
 def check_may_call(policy: Policy, name: bytes) -> KeyRule | None:
-    """Check the right to call a function, and return its rule if the caller is a visitor.
+    """Check the right to call a function, and return the rule that limits the caller, if any.
 
     :raise CommandError: if the call is forbidden.
     """
     if isinstance(policy, VisitorPolicy):
-        return policy.check_call(name)
+        return None if policy.principal.is_forced else policy.check_call(name)
     # A function may use all keys, so a client could bypass its permission list through it.
     if policy.text is not None:
         text = b"a client with a permission list cannot call functions"

@@ -141,11 +141,13 @@ class Visitor(Struct, forbid_unknown_fields=True):
 
     :ivar user: the user id, such as ``signed:ann``; None for a visitor without one.
     :ivar claims: the claims that the visitor's token would have.
+    :ivar force: whether to act despite a ban, and despite the rules of functions.
     """
 
     user: str | None = None
     roles: tuple[str, ...] = ()
     claims: dict[str, Any] | None = None
+    force: bool = False
 
 
 class Credentials(NamedTuple):

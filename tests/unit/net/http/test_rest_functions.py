@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 import pytest
 
 from nuntwist.testing import PASSWORD, USER, Connection, MemoryNode
+from tests.support.memory_nodes.memory_client import memory_admin
 from tests.support.memory_nodes.shop_app import RULES, shop_app, shop_node
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -78,18 +79,44 @@ def test_the_admin_calls_with_only_the_rights_of_a_visitor(node: MemoryNode, nam
     assert call_as(node, ANN, name)["status"] == 403
 
 
+@pytest.mark.parametrize(
+    "table",
+    ["", 'functions.buy.call = "role x"', 'functions.buy = { call = "anyone", rate = "1/day" }'],
+)
+def test_a_forced_call_ignores_a_ban_and_the_rule_of_the_function(
+    node: MemoryNode, table: str
+) -> None:
+    memory_admin(node).set_rules("board", f'auth.banned = "exists bans/{{me}}"\n{table}')
+    node.page("board").call("set", key="bans/signed:ann", value=True)
+    for _ in range(2):
+        assert call_as(node, ANN | {"force": True})["value"][0] == "signed:ann"
+    assert call_as(node, ANN | {"claims": {"force": True, "is_forced": True}})["status"] == 403
+
+
+def test_the_claims_of_a_visitor_grant_the_roles_of_its_own_provider(node: MemoryNode) -> None:
+    role = '[auth.accounts.roles]\nstaff = { claim = "email", has = "ann@example.com" }'
+    memory_admin(node).set_rules("board", RULES + role)
+    claims = {"email": "ann@example.com"}
+    assert call_as(node, {"user": "account:1", "claims": claims})["value"][1] == ["staff"]
+    assert call_as(node, {"user": "signed:1", "claims": claims})["status"] == 403
+
+
 @pytest.mark.parametrize(("user", "token"), [("", ""), ("", "tok"), (USER, "tok"), ("x", PASSWORD)])
 def test_nobody_else_may_act_as_a_visitor(node: MemoryNode, user: str, token: str) -> None:
     assert call_as(node, ANN, user=user, token=token)["status"] == 401
+    assert call_as(node, ANN | {"force": True}, user=user, token=token)["status"] == 401
     assert node.page("board").call("get", key="buyer") == {}
 
 
-@pytest.mark.parametrize("visitor", [None, "ann", {"role": "staff"}, {"roles": ["staff"]}])
+@pytest.mark.parametrize(
+    "visitor", [None, "ann", {"role": "staff"}, {"roles": ["staff"]}, {"force": True}]
+)
 def test_a_malformed_visitor_is_refused(node: MemoryNode, visitor: object) -> None:
     assert call_as(node, visitor)["status"] == 400
 
 
-def test_a_secondary_forwards_the_call_as_that_visitor() -> None:
+@pytest.mark.parametrize("visitor", [ANN, ANN | {"force": True}])
+def test_a_secondary_forwards_the_call_as_that_visitor(visitor: dict[str, Any]) -> None:
     nodes = MemorySet(plugins=lambda _: [shop_app()])
     nodes.run(5)
     primary = nodes.nodes[nodes.primary()]
@@ -98,7 +125,10 @@ def test_a_secondary_forwards_the_call_as_that_visitor() -> None:
     nodes.run(1)
     primary.page("board", PASSWORD, user=USER).call("set_rules", text=RULES)
     nodes.run(1)
-    query = urlencode({"user": USER, "token": PASSWORD, "visitor": json.dumps(ANN)})
+    if "force" in visitor:
+        primary.admin("use-db board tok", "set bans/signed:ann 1")
+        nodes.run(1)
+    query = urlencode({"user": USER, "token": PASSWORD, "visitor": json.dumps(visitor)})
     head = f"POST /v1/db/board/call?{query} HTTP/1.0\r\nContent-Type: application/json"
     client = Connection(secondary, secondary.site)
     client.deliver(head.encode() + b'\r\nContent-Length: 14\r\n\r\n{"name":"buy"}')
