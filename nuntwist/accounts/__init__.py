@@ -20,7 +20,7 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``profiles``   the name and the picture from such a provider
 - ``passwords``  sign-in with a password, and the page that sets one
 - ``importing``  creates accounts for the users in a file, which ``user_file`` parses
-- ``administration`` finds an account for the operator, and changes its address
+- ``administration`` finds an account for the operator, changes its address, or deletes it
 - ``sessions``   how long sessions last, and the deletion of expired data
 - ``limits``     counts events, running requests and log records; ``guards`` enforces the limits
 - ``appearance`` the application's name and style sheet

@@ -1,4 +1,4 @@
-"""Finds and changes an account for the operator, while servers may be running.
+"""Finds, changes and deletes accounts, while servers may be running.
 
 An account is an ``Identity``, which holds the user id, and a Django user, to which every session,
 code, password and provider refers. To revoke all of those, the Django user is deleted or replaced.
@@ -9,14 +9,17 @@ the old address.
 from __future__ import annotations
 
 from allauth.account.models import EmailAddress
+from allauth.socialaccount.models import SocialAccount
 from allauth.usersessions.models import UserSession
 from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 from django.core.validators import validate_email
 
 from nuntwist.accounts import codes, database
+from nuntwist.accounts.current_account import SignedInAccount
 from nuntwist.accounts.guests import new_id
 from nuntwist.accounts.models import Identity
+from nuntwist.accounts.profiles import profile_of
 
 
 def find_account(name: str) -> tuple[str, User]:
@@ -38,7 +41,24 @@ def find_account(name: str) -> tuple[str, User]:
     return identity.id, identity.user
 
 
-def delete_user(user: User) -> None:
+def describe_account(name: str) -> SignedInAccount:
+    """Return what a token would say about an account; see :func:`find_account`."""
+    account_id, user = find_account(name)
+    provider = SocialAccount.objects.filter(user=user).order_by("pk").first()
+    profile = profile_of(provider.extra_data) if provider else {}
+    return SignedInAccount(account_id, user.email.lower(), profile)
+
+
+def delete_account(account_id: str) -> None:
+    """Delete the account or the guest with this id. Only the id is kept, so that it is never used
+    again."""
+    with database.write_transaction():
+        identity, _ = Identity.objects.get_or_create(id=account_id)
+        if identity.user is not None:
+            _delete_user(identity.user)
+
+
+def _delete_user(user: User) -> None:
     """Delete a Django user with its sessions, address, password and providers, which also
     invalidates its pending codes. The identity remains. Call this in a ``write_transaction``."""
     for session in UserSession.objects.filter(user=user):
@@ -76,5 +96,5 @@ def change_address(name: str, email: str) -> tuple[str, str, str]:
         )
         EmailAddress.objects.create(user=user, email=email, primary=True, verified=True)
         Identity.objects.filter(id=account_id).update(user=user)
-        delete_user(old_user)
+        _delete_user(old_user)
     return account_id, old_user.email, email

@@ -41,6 +41,13 @@ class SignedInAccount(NamedTuple):
     profile: dict[str, str]
 
 
+def user_claims(subject: str, account: SignedInAccount | None) -> dict[str, object]:
+    """Return the claims that describe a user, who is a guest if ``account`` is None."""
+    if account is None:
+        return {"sub": subject, "guest": True}
+    return {"sub": subject, "guest": False, **account.profile, "email": account.email}
+
+
 def account_of(request: HttpRequest) -> SignedInAccount | None:
     """Return the account of a request; None if its session has ended, the user is deleted or
     inactive, or the password has changed since the sign-in."""

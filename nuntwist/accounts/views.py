@@ -8,17 +8,15 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from django.conf import settings
 from django.contrib.auth import logout
-from django.contrib.auth.models import User
 from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.utils.crypto import salted_hmac
 from django.views.decorators.cache import never_cache
 from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_POST, require_safe
 
-from nuntwist.accounts import database, guards
-from nuntwist.accounts.current_account import SignedInAccount, account_of
+from nuntwist.accounts import administration, database, guards
+from nuntwist.accounts.current_account import SignedInAccount, account_of, user_claims
 from nuntwist.accounts.guests import View, guest_of, new_id, remember_guest
-from nuntwist.accounts.models import Identity
 from nuntwist.accounts.proxies import PROXY_ADVICE
 
 PROVIDER = "account"
@@ -56,26 +54,19 @@ def _for_own_pages(view: View) -> View:
 def _grant(subject: str, account: SignedInAccount | None = None) -> dict[str, object]:
     """Sign a token for a user, and return it with the user's details as the body of a token
     response. The user is a guest if ``account`` is None."""
-    is_guest = account is None
-    email = None if account is None else account.email
-    profile = {} if account is None else account.profile
     claims = {
         "iss": f"{settings.CONFIG.origin}/accounts",
         "aud": settings.CONFIG.database,
-        "sub": subject,
         "exp": int(time.time()) + TOKEN_SECONDS,
-        "guest": is_guest,
-        **profile,
+        **user_claims(subject, account),
     }
-    if email:
-        claims["email"] = email
     return {
         "token": jwt.encode(claims, _KEY, algorithm="EdDSA", headers={"kid": _KEY_ID}),
         "user": f"{PROVIDER}:{subject}",
-        "guest": is_guest,
-        "email": email,
-        "name": profile.get("name"),
-        "picture": profile.get("picture"),
+        "guest": claims["guest"],
+        "email": claims.get("email"),
+        "name": claims.get("name"),
+        "picture": claims.get("picture"),
         "expires_in": TOKEN_SECONDS,
     }
 
@@ -139,10 +130,11 @@ def delete(request: HttpRequest) -> HttpResponse:
         ).raise_for_status()
     except requests.RequestException as error:
         _logger.error("The call of the function delete_account has failed: %s", error)
+        if error.response is not None and error.response.status_code == 403:
+            # A ban, the rules or the function forbids it, so a retry would not help.
+            reason = "You cannot delete your account yourself. Ask the operator of this site."
+            return guards.refusal(request, reason, 403)
         return guards.refusal(request, "Your account could not be deleted. Try again later.", 503)
-    with database.write_transaction():
-        Identity.objects.get_or_create(id=subject)
-        logout(request)
-        if account:
-            User.objects.filter(identity=subject).delete()
+    administration.delete_account(subject)
+    logout(request)
     return JsonResponse({})

@@ -1,6 +1,6 @@
 """Sends commands of the classic text protocol over HTTP, one POST at a time. NunDB servers accept
 these requests too. The commands of a transfer share one connection instead
-(:meth:`RemoteNode.pinned`).
+(:meth:`RemoteNode.pinned`), and :meth:`RemoteNode.post_json` makes a REST request.
 
 Every failure becomes a :class:`CliError` of one sentence. An argument that contains a command
 separator is rejected before anything is sent, because the node would parse it as two commands.
@@ -10,10 +10,12 @@ The command line has nothing to do while it waits for a response, so it uses blo
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import socket
 import ssl
+from base64 import b64encode
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -210,6 +212,27 @@ class RemoteNode:
             sentence = f"{self.host} responded with status {code}{reason and ': '}{reason}."
             raise CommandRefused(sentence, code)
         return text
+
+    def post_json(self, path: str, parameters: object) -> None:
+        """Make a REST request as the admin, and discard its result.
+
+        :param path: the encoded path and query string.
+        """
+        url = self._url()
+        tls = self._tls()
+        credentials = b64encode(f"{self.user}:{self.password}".encode()).decode()
+        headers = {"Content-Type": "application/json", "Authorization": f"Basic {credentials}"}
+        with self._network_errors(self.timeout), closing(_connect(url, tls, self.timeout)) as http:
+            http.request("POST", url.path.rstrip("/") + path, json.dumps(parameters), headers)
+            response = http.getresponse()
+            text = response.read().decode("utf-8", "replace")
+        content_type = response.headers.get_content_type()
+        if (response.status, content_type) == (200, "application/json"):
+            return
+        sentence = f"{self.host} responded with status {response.status}, but not as a node does."
+        with suppress(ValueError, LookupError, TypeError):
+            sentence = f"{self.host} refused: {first_line(str(json.loads(text)['detail']))}."
+        raise CommandRefused(sentence, response.status)
 
     @contextmanager
     def _network_errors(self, timeout: float) -> Iterator[None]:

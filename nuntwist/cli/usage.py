@@ -20,6 +20,7 @@ _UNUSED: Final = {
     "accept-loss": OF_A_NODE,
     "domain": OF_A_NODE,
     "accounts backup": (*OF_A_NODE, "app"),
+    "accounts delete": ("app",),
     "accounts import": (*OF_A_NODE, "app"),
     "accounts restore": (*OF_A_NODE, "app"),
     "accounts set-email": (*OF_A_NODE, "app"),

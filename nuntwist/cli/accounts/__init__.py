@@ -7,5 +7,6 @@
 - ``importing`` creates accounts for the users in a file
 - ``extra``     checks that the optional dependencies are installed
 - ``address``   changes the e-mail address of an account
+- ``deletion``  deletes an account with its data
 - ``password``  sets the password of an account
 """

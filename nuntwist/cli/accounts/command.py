@@ -11,6 +11,7 @@ import click
 from nuntwist.accounts.config import MALLOC_VARIABLES, postgres_location
 from nuntwist.cli.accounts.address import set_email
 from nuntwist.cli.accounts.backup import backup, restore
+from nuntwist.cli.accounts.deletion import delete
 from nuntwist.cli.accounts.extra import require_extra, require_postgres_extra
 from nuntwist.cli.accounts.importing import import_users
 from nuntwist.cli.accounts.listing import list_accounts
@@ -52,6 +53,7 @@ def accounts(context: click.Context, app: str | None) -> None:
 
 
 accounts.add_command(backup)
+accounts.add_command(delete)
 accounts.add_command(import_users)
 accounts.add_command(list_accounts)
 accounts.add_command(restore)

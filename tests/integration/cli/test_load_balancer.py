@@ -101,6 +101,7 @@ COMMANDS = [
     ("drop-db -d copy --yes", 0, "Dropped"),
     ("drop-db -d other --yes", 0, "Dropped"),
 ]
+# "accounts delete" sends one request, which test_instances.py sends to a secondary.
 CONTACT_NO_URL = {"init", "dev", "types", "pack", "serve", "domain", "accounts", "start"}
 CONTACT_NO_URL |= {"restore-server", "accept-loss", "help", "completion"}
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from nuntwist.client import Invalid
+from nuntwist.client import Invalid, connect
 from nuntwist.cluster.shared_log.losses import LOST
 from tests.support.browsers.domain import Mail, served
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
@@ -160,6 +160,25 @@ def test_four_instances_fit_into_22_connections_and_one_that_lacks_some_waits(
     ((used,),) = postgres.sql("SELECT count(*) FROM pg_stat_activity WHERE usename = 'small'")
     assert used <= 20
     assert not any("no free connection" in instance.log for instance in others)
+
+
+def test_a_banned_user_is_deleted_through_a_secondary(
+    app: Path, serve: Serve, settings: dict[str, str]
+) -> None:
+    rules = (app / "rules.toml").read_text()
+    (app / "rules.toml").write_text(rules.replace("[auth]", '[auth]\nbanned = "exists bans/{me}"'))
+    primary = serve(**settings).ready()
+    secondary = serve(**settings).ready()
+    ann = Visitor(primary.port)
+    ann.sign_in()
+    user = user_at(ann, primary)
+    with connect(primary.url, "app", user=SINGLE["NUN_USER"], token=SINGLE["NUN_PWD"]) as db:
+        db.set(f"notes/{user}/1", "A note")
+        db.set(f"bans/{user}", "Spam")
+        assert ann.send("POST", "/accounts/delete", f"user={user}").status_code == 403
+        status, output = nun_db("accounts", "delete", "-y", user, **secondary.variables)
+        assert (status, db.get(f"notes/{user}/1")) == (0, None), output
+    assert user_at(ann, primary) != user
 
 
 def test_writes_that_a_failover_has_lost_are_recovered_or_given_up(
