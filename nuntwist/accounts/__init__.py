@@ -16,7 +16,7 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``current_account`` checks the session of a request for a token
 - ``sign_up``    who may create an account
 - ``codes``      sign-in with a mailed code; ``outbox`` sends it while sign-up is closed
-- ``sign_in``    sign-in with GitHub and Google; ``providers`` reads their users' e-mail addresses
+- ``sign_in``    signs in with GitHub and Google, and connects them; ``providers`` reads addresses
 - ``profiles``   the name and the picture from such a provider
 - ``passwords``  sign-in with a password, and the page that sets one
 - ``importing``  creates accounts for the users in a file, which ``user_file`` parses

@@ -4,22 +4,29 @@ in.
 While sign-up is closed, the form must not reveal who has an account. So an unknown address takes
 the same steps as any other, with an unconfirmed user and a code, but that code is neither sent nor
 accepted.
+
+Adding another way to sign in, a password or a provider, needs a recent code. So a stolen session or
+a shared password cannot be turned into lasting access.
 """
 
 from __future__ import annotations
 
 import logging
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import ClassVar
+from typing import Any, ClassVar
+from urllib.parse import urlencode
 
 from allauth.account import views as allauth_views
 from allauth.account.adapter import DefaultAccountAdapter
+from allauth.account.authentication import get_authentication_records
 from allauth.account.forms import RequestLoginCodeForm
 from allauth.account.models import EmailAddress
 from allauth.account.utils import get_next_redirect_url
 from allauth.core import context as allauth_context
+from django import forms
 from django.conf import settings
 from django.contrib.auth.models import User
 from django.core import mail
@@ -35,6 +42,8 @@ from nuntwist.accounts.guests import new_id
 from nuntwist.accounts.models import Identity
 from nuntwist.accounts.sign_up import ascii_domain
 
+RECENT_SECONDS = 10 * 60
+"""How long a session may set a password or connect a provider after it has entered a code."""
 ADDRESS_KEY = "code_address"
 """The session key that stores the e-mail address to which the last code was sent."""
 # The allowed form of an e-mail address. It excludes quotes, "%", "!" and "=?", which can route an
@@ -79,6 +88,56 @@ def confirm_code(request: HttpRequest) -> HttpResponse:
     return render(request, "account/request_login_code.html", variables)
 
 
+@never_cache
+@guards.waits_for("the mail server", only="POST")
+def request_own_code(request: HttpRequest) -> HttpResponse:
+    """Offer or send a code to the user who is signed in."""
+    view = allauth_views.RequestReauthenticationCodeView.as_view(form_class=OwnAddressForm)
+    response: HttpResponse = view(request)
+    return response
+
+
+def has_recent_code(request: HttpRequest) -> bool:
+    """Whether the session is signed in, and has entered a code within ``RECENT_SECONDS``."""
+    records = get_authentication_records(request, request.user)
+    earliest = time.time() - RECENT_SECONDS
+    return any(record["method"] == "code" and record["at"] > earliest for record in records)
+
+
+def ask_for_code(
+    request: HttpRequest, purpose: str, path: str, next_page: str | None, taken: str = ""
+) -> HttpResponse:
+    """Return the page that sends a code, whether or not the visitor is signed in.
+
+    :param purpose: completes the sentence "Before you ...".
+    :param path: the page that needs the code, to which the visitor returns.
+    :param next_page: the parameter ``next`` for that page.
+    :param taken: the address for which a sign-up was refused, because it has an account.
+    """
+    query = f"?{urlencode({'next': next_page})}" if next_page else ""
+    variables = {
+        "form": AddressForm(initial={"email": taken}),
+        "purpose": purpose,
+        "taken": taken,
+        "redirect_field_value": path + query,
+    }
+    status = 403 if taken else 200
+    return render(request, "account/request_reauthentication_code.html", variables, status=status)
+
+
+class OwnAddressForm(forms.Form):
+    """Requests a code for the address of the user who is signed in. It has no fields."""
+
+    def __init__(self, user: User, **options: Any) -> None:
+        super().__init__(**options)
+        self._email = user.email.lower()
+
+    def clean(self) -> dict[str, Any]:
+        """Apply the rate limits, and return the address."""
+        guards.count_mail(allauth_context.request, self._email)
+        return {"email": self._email}
+
+
 class AddressForm(RequestLoginCodeForm):
     """The e-mail address form. Unlike django-allauth's form, it also accepts unknown addresses."""
 
@@ -103,7 +162,7 @@ def _check_address(email: str) -> None:
     """Raise ``ValidationError`` if the form must tell the visitor to use another address."""
     if len(email) > _MAX_ADDRESS_LENGTH:
         raise ValidationError("This address is too long. Use another one.")
-    if settings.CONFIG.sign_up.is_closed or _has_account(email):
+    if settings.CONFIG.sign_up.is_closed or has_account(email):
         return
     if not is_plain(email):
         raise ValidationError("This address has unusual characters. Use another one.")
@@ -111,7 +170,8 @@ def _check_address(email: str) -> None:
         raise ValidationError(settings.CONFIG.sign_up.restriction)
 
 
-def _has_account(email: str) -> bool:
+def has_account(email: str) -> bool:
+    """Whether a lower-case address has an account, and not only an unconfirmed user."""
     return bool(EmailAddress.objects.filter(email=email, user__identity__isnull=False).exists())
 
 
@@ -173,7 +233,7 @@ class AccountAdapter(DefaultAccountAdapter):
         # django-allauth tries to send another kind only when the user is deactivated.
         is_code = template_prefix == _CODE_TEMPLATE
         if settings.CONFIG.sign_up.is_closed and not self.request.user.is_authenticated:
-            self._send_if_invited(email, context, is_invited=is_code and _has_account(email))
+            self._send_if_invited(email, context, is_invited=is_code and has_account(email))
         elif not is_code:
             guards.refuse(self.request, "This account cannot sign in.")
         elif settings.CONFIG.mail is None:

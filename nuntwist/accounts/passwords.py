@@ -7,24 +7,16 @@ password, and for replacing a forgotten one.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import wraps
 from typing import Any
 
 from allauth.account import views as allauth_views
-from allauth.account.authentication import get_authentication_records
 from allauth.account.fields import PasswordField
 from allauth.account.forms import LoginForm, SetPasswordForm
 from allauth.account.models import EmailAddress
 from allauth.account.signals import password_set
-from allauth.account.utils import (
-    filter_users_by_email,
-    get_next_redirect_url,
-    passthrough_next_redirect_url,
-)
-from allauth.core import context as allauth_context
-from django import forms
+from allauth.account.utils import filter_users_by_email, get_next_redirect_url
 from django.conf import settings
 from django.contrib.auth import update_session_auth_hash
 from django.contrib.auth.hashers import PBKDF2PasswordHasher
@@ -41,9 +33,6 @@ from nuntwist.accounts import codes, database, guards
 from nuntwist.accounts.guests import View, new_id
 from nuntwist.accounts.models import Identity
 
-RECENT_SECONDS = 10 * 60
-"""How long a session may set a password after it has entered a code."""
-
 
 class PasswordHasher(PBKDF2PasswordHasher):
     """Django's default hasher, with the work factor that OWASP recommends. With Django's higher
@@ -59,20 +48,9 @@ class PasswordHasher(PBKDF2PasswordHasher):
 
 def routes() -> list[URLPattern]:
     """Return the routes for passwords."""
-    send = allauth_views.RequestReauthenticationCodeView.as_view(form_class=OwnAddressForm)
     return [
         path("login/password/", _if_enabled(_hashes(_sign_in)), name="password_login"),
         path("password/", _if_enabled(_hashes(_choose)), name="password_choose"),
-        path(
-            "password/send/",
-            _if_enabled(guards.waits_for("the mail server", only="POST")(send)),
-            name="account_request_reauthentication_code",
-        ),
-        path(
-            "password/code/",
-            _if_enabled(allauth_views.confirm_reauthentication_code),
-            name="account_confirm_reauthentication_code",
-        ),
     ]
 
 
@@ -119,19 +97,6 @@ class PasswordLoginForm(LoginForm):
             return super().clean()
 
 
-class OwnAddressForm(forms.Form):
-    """Requests a code for the address of the user who is signed in. It has no fields."""
-
-    def __init__(self, user: User, **options: Any) -> None:
-        super().__init__(**options)
-        self._email = user.email.lower()
-
-    def clean(self) -> dict[str, Any]:
-        """Apply the rate limits, and return the address."""
-        guards.count_mail(allauth_context.request, self._email)
-        return {"email": self._email}
-
-
 _login_view: View = allauth_views.LoginView.as_view(form_class=PasswordLoginForm)
 
 
@@ -143,11 +108,9 @@ def _sign_in(request: HttpRequest) -> HttpResponse:
 
 def _choose(request: HttpRequest) -> HttpResponse:
     user = request.user
-    if not isinstance(user, User) or not _has_recent_code(request):
-        this_page = passthrough_next_redirect_url(request, request.path, "next")
-        variables = {"form": codes.AddressForm(), "redirect_field_value": this_page}
-        return render(request, "account/request_reauthentication_code.html", variables)
     next_page = get_next_redirect_url(request)
+    if not isinstance(user, User) or not codes.has_recent_code(request):
+        return codes.ask_for_code(request, "choose a password", request.path, next_page)
     form = SetPasswordForm(user=user, data=request.POST if request.method == "POST" else None)
     if not form.is_valid():
         variables = {"form": form, "redirect_field_value": next_page}
@@ -157,12 +120,6 @@ def _choose(request: HttpRequest) -> HttpResponse:
     update_session_auth_hash(request, user)
     password_set.send(sender=User, request=request, user=user)
     return HttpResponseRedirect(next_page or "/")
-
-
-def _has_recent_code(request: HttpRequest) -> bool:
-    records = get_authentication_records(request, request.user)
-    earliest = time.time() - RECENT_SECONDS
-    return any(record["method"] == "code" and record["at"] > earliest for record in records)
 
 
 def set_as_operator(email: str, read_password: Callable[[], str], *, create: bool) -> None:

@@ -1,16 +1,26 @@
-"""Sign-in with GitHub and Google: its routes, and which of their users get an account."""
+"""Sign-in with GitHub and Google: its routes, and which of their users get an account.
+
+A provider may have verified an address long ago, for its previous owner. So its word alone never
+opens an existing account: the user first enters a code, and then *connects* the provider.
+"""
 
 from __future__ import annotations
 
 import logging
 from importlib import import_module
 
-from allauth.socialaccount.adapter import DefaultSocialAccountAdapter
-from allauth.socialaccount.models import SocialLogin
+from allauth.account.utils import get_next_redirect_url
+from allauth.core.exceptions import ImmediateHttpResponse
+from allauth.socialaccount.adapter import DefaultSocialAccountAdapter, get_adapter
+from allauth.socialaccount.models import SocialAccount, SocialLogin
+from allauth.socialaccount.providers.base import AuthProcess, Provider
 from django.conf import settings
+from django.contrib.auth import get_user
 from django.contrib.auth.models import User
-from django.http import HttpRequest, HttpResponse
-from django.urls import URLPattern, path
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.shortcuts import render
+from django.urls import URLPattern, path, reverse
+from django.views.decorators.cache import never_cache
 
 from nuntwist.accounts import codes, database, guards
 
@@ -19,7 +29,7 @@ _logger = logging.getLogger(__name__)
 
 
 def routes_of(provider: str) -> list[URLPattern]:
-    """Return the routes that begin and complete a sign-in with ``github`` or ``google``."""
+    """Return the routes that sign in with ``github`` or ``google``, and that connect it."""
     views = import_module(f"allauth.socialaccount.providers.{provider}.views")
 
     def begin(request: HttpRequest) -> HttpResponse:
@@ -36,7 +46,80 @@ def routes_of(provider: str) -> list[URLPattern]:
     return [
         path(f"{provider}/login/", begin, name=f"{provider}_login"),
         path(f"{provider}/login/callback/", complete, name=f"{provider}_callback"),
+        path(f"{provider}/connect/", _connect, {"name": provider}, name=f"{provider}_connect"),
     ]
+
+
+@never_cache
+def _connect(request: HttpRequest, name: str) -> HttpResponse:
+    """Ask for a code, offer to connect a provider, or redirect to it after a POST."""
+    provider = get_adapter().get_provider(request, name)
+    next_page = get_next_redirect_url(request)
+    if not codes.has_recent_code(request):
+        return _code_page(request, provider, next_page)
+    if request.method != "POST":
+        return _connect_page(request, provider, next_page)
+    guards.count(request, guards.PROVIDER_SIGN_INS)
+    # Without this prompt, the provider would pick the same wrong account at every attempt.
+    parameters = provider.get_auth_params() | {"prompt": "select_account"}
+    # The OAuth state is stored in the session, which Django empties when its user changes.
+    response: HttpResponse = provider.redirect(
+        request, AuthProcess.CONNECT, next_page, auth_params=parameters
+    )
+    return response
+
+
+def _finish_connecting(request: HttpRequest, sociallogin: SocialLogin) -> HttpResponse:
+    """Connect the provider's user to the signed-in account, or show why that is refused."""
+    provider = sociallogin.provider
+    next_page = sociallogin.get_redirect_url(request)
+    with database.write_transaction():
+        # Load the user under the lock, because the account may have changed during the callback.
+        user = get_user(request)
+        if not isinstance(user, User):
+            guards.refuse(request, f"Your session has ended, so {provider.name} is not connected.")
+        reason = _store_connection(user, sociallogin)
+    if reason:
+        return _connect_page(request, provider, next_page, reason)
+    return HttpResponseRedirect(next_page or "/")
+
+
+def _store_connection(user: User, sociallogin: SocialLogin) -> str | None:
+    """Connect a provider's user, or return the reason against it."""
+    name = sociallogin.provider.name
+    if user.email.lower() not in _verified_addresses(sociallogin):
+        return (
+            f"That {name} account does not have {user.email} as a verified address. Verify the"
+            " address there, or choose another account."
+        )
+    # ``SocialLogin.connect`` would also save the user, and so could undo a change of the password.
+    stored, _ = SocialAccount.objects.get_or_create(
+        provider=sociallogin.account.provider,
+        uid=sociallogin.account.uid,
+        defaults={"user": user, "extra_data": sociallogin.account.extra_data},
+    )
+    if stored.user_id != user.pk:
+        return f"That {name} account is connected to another account here. Choose a different one."
+    return None
+
+
+def _verified_addresses(sociallogin: SocialLogin) -> list[str]:
+    """Return the addresses that the provider has verified, with the primary one first."""
+    return [address.email.lower() for address in sociallogin.email_addresses if address.verified]
+
+
+def _code_page(
+    request: HttpRequest, provider: Provider, next_page: str | None, taken: str = ""
+) -> HttpResponse:
+    connect_path = reverse(f"{provider.id}_connect")
+    return codes.ask_for_code(request, f"connect {provider.name}", connect_path, next_page, taken)
+
+
+def _connect_page(
+    request: HttpRequest, provider: Provider, next_page: str | None, reason: str = ""
+) -> HttpResponse:
+    variables = {"provider": provider, "redirect_field_value": next_page, "reason": reason}
+    return render(request, "connect.html", variables, status=403 if reason else 200)
 
 
 class ProviderAdapter(DefaultSocialAccountAdapter):
@@ -44,12 +127,19 @@ class ProviderAdapter(DefaultSocialAccountAdapter):
     a primary e-mail address that the provider has verified."""
 
     def pre_social_login(self, request: HttpRequest, sociallogin: SocialLogin) -> None:
-        """Refuse a new user who may not sign up, or whose sign-in could give access to another
-        person's account."""
-        if sociallogin.state.get("process", "login") != "login":
-            guards.refuse(request, "Accounts cannot be joined.")
+        """Finish connecting a provider, or check a new user. Refuse one who may not sign up, and
+        lead one whose address has an account to the page that connects the provider."""
+        if sociallogin.state.get("process") == AuthProcess.CONNECT:
+            raise ImmediateHttpResponse(_finish_connecting(request, sociallogin))
         if sociallogin.is_existing:
             return
+        # A secondary address counts too. Otherwise its owner would get a second, empty account,
+        # from which the provider could never be moved.
+        for email in _verified_addresses(sociallogin):
+            if codes.has_account(email):
+                next_page = sociallogin.get_redirect_url(request)
+                page = _code_page(request, sociallogin.provider, next_page, taken=email)
+                raise ImmediateHttpResponse(page)
         addresses = sociallogin.email_addresses
         address = next((item for item in addresses if item.primary and item.verified), None)
         if address is None:
@@ -61,7 +151,7 @@ class ProviderAdapter(DefaultSocialAccountAdapter):
         with database.write_transaction():
             same_address.filter(identity=None).delete()
         if same_address.exists():
-            guards.refuse(request, "This address has an account already. Sign in with a code.")
+            guards.refuse(request, "This address has just been used to sign up. Try again.")
         if not codes.may_sign_up(address.email.lower()):
             reason = (
                 f"{settings.CONFIG.sign_up.restriction} Your primary address at the provider is"

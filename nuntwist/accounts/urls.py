@@ -16,6 +16,13 @@ _routes = [
     path("login/", codes.request_code, name="account_login"),
     path("login/code/", codes.confirm_code, name="account_confirm_login_code"),
     *passwords.routes(),
+    # These two also serve to connect a provider, so they work while passwords are off.
+    path("password/send/", codes.request_own_code, name="account_request_reauthentication_code"),
+    path(
+        "password/code/",
+        account.confirm_reauthentication_code,
+        name="account_confirm_reauthentication_code",
+    ),
     path("logout/", account.logout, name="account_logout"),
     path("sessions/", include("allauth.usersessions.urls")),
     *(route for provider in settings.CONFIG.clients for route in sign_in.routes_of(provider)),

@@ -417,7 +417,7 @@ def test_the_first_writes_of_a_returning_user_belong_to_the_account(
     former_id = "auth0|3F2B8C1E-9d4a-4e6f-8a7b-5c0d1e2f3a4b"
     lines = f"email,id\nback@a.test,{former_id}"
     assert nun_db("accounts", "import", "-", text=lines, ACCOUNTS_DATA=site.accounts_data)[0] == 0
-    assert "Sign in with a code" in device().use_github(5, {"back@a.test": True}).text
+    assert "Before you connect GitHub" in device().use_github(5, {"back@a.test": True}).text
     account = f"account:{former_id}"
     page = open_page()
     create_room(page, "Guest", "Lobby")

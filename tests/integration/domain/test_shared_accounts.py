@@ -225,6 +225,27 @@ def test_a_sign_in_with_a_provider_may_end_at_another_server_with_any_profile(si
     assert browser.grant()["name"] == "O\ufffddd"
 
 
+def test_a_connected_provider_works_at_every_server_until_the_address_changes(site: Site) -> None:
+    def with_github(browser: Browser, route: str) -> Any:
+        provider = browser.submit(f"/accounts/github/{route}/").headers["Location"]
+        callback = httpx.get(provider, trust_env=False).headers["Location"]
+        browser.url = site.urls[-1]
+        assert browser.send("GET", callback.removeprefix(ORIGIN)).status_code == 302
+        return browser.grant()["user"]
+
+    GitHub.documents["/api/v3/user"] = {"id": 8, "login": "lost"}
+    address = {"email": "lost@a.test", "verified": True, "primary": True}
+    GitHub.documents["/api/v3/user/emails"] = [address]
+    browser = site.browser()
+    user = browser.sign_in("lost@a.test")["user"]
+    with_github(browser, "connect")
+    assert with_github(site.browser(), "login") == user
+    assert nun_db("accounts", "set-email", user, "found@a.test", **site.variables)[0] == 0
+    assert all(copy.grant()["guest"] for copy in site.copies(browser, 2))
+    assert with_github(site.browser(), "login") != user
+    assert site.browser().sign_in("found@a.test")["user"] == user
+
+
 def test_requests_that_wait_for_mail_leave_the_pool_to_the_others(on_postgres: Site) -> None:
     ann = on_postgres.browser()
     user = ann.sign_in("ann@a.test")["user"]
