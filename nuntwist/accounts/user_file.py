@@ -27,7 +27,10 @@ MAX_ID: Final = 128
 # A node escapes other characters when it turns a token's subject into a user id.
 _ID: Final = re.compile(rf"[A-Za-z0-9_.:|-]{{1,{MAX_ID}}}")
 _FIELDS: Final = ("email", "id")
-_ONLY_VERIFIED: Final = "First leave out the users who are disabled or have no verified address."
+_ONLY_VERIFIED: Final = (
+    "First leave out the users who are disabled or have no verified address, unless the owner of"
+    " each mailbox may get that user's data."
+)
 """Follows the advice for a raw export, which would otherwise lead to importing all its users."""
 
 _LineParser = Callable[[str], dict[str, object]]

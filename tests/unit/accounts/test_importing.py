@@ -227,3 +227,12 @@ def test_the_programs_of_the_guide_convert_an_export(run_import: Import, source:
     post = json.loads(line_of(entry))
     assert post["key"] == f"posts/account:{ann}/p1"
     assert json.loads(post["value"]) == {"author": f"account:{ann}", "text": "Hi"}
+
+
+@pytest.mark.parametrize("source", [0, 1], ids=["Firebase", "PocketBase"])
+def test_the_programs_can_bring_unverified_users_too(run_import: Import, source: int) -> None:
+    write_exports("ann", "ben")
+    program = blocks(GUIDE, "python")[source]
+    exec(program.replace("UNVERIFIED = False", "UNVERIFIED = True"), {"__name__": "__main__"})
+    assert "Created 3 accounts" in run_import(Path("users.csv").read_bytes()).err
+    assert Browser("10.0.0.1").sign_in("eve@example.com")["user"] == "account:eve"
