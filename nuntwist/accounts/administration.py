@@ -61,6 +61,8 @@ def delete_account(account_id: str) -> None:
 def _delete_user(user: User) -> None:
     """Delete a Django user with its sessions, address, password and providers, which also
     invalidates its pending codes. The identity remains. Call this in a ``write_transaction``."""
+    # Lock the row, or a concurrent sign-in could add a session whose foreign key fails the commit.
+    User.objects.select_for_update().filter(pk=user.pk).first()
     for session in UserSession.objects.filter(user=user):
         session.end()
     user.delete()

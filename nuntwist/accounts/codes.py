@@ -31,6 +31,7 @@ from django.conf import settings
 from django.contrib.auth.models import User
 from django.core import mail
 from django.core.exceptions import ValidationError
+from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import render
 from django.urls import reverse
@@ -201,6 +202,18 @@ def _print_line(line: str) -> None:
     print(f"{line}\n", end="", flush=True)
 
 
+@contextmanager
+def _refusing_deleted_user(request: HttpRequest, user: User) -> Iterator[None]:
+    """End the request with status 403 if a ``with`` block fails because its user was deleted."""
+    try:
+        yield
+    except DatabaseError as error:
+        if isinstance(error, database.UNAVAILABLE) or User.objects.filter(pk=user.pk).exists():
+            raise
+        request.session.flush()
+        guards.refuse(request, _CHANGED)
+
+
 class AccountAdapter(DefaultAccountAdapter):
     """The django-allauth adapter that sends or prints sign-in codes, and admits new users."""
 
@@ -226,6 +239,16 @@ class AccountAdapter(DefaultAccountAdapter):
             request.session.flush()
             guards.refuse(request, settings.CONFIG.sign_up.restriction)
         return super().pre_login(request, user, **options)
+
+    def login(self, request: HttpRequest, user: User) -> None:
+        """Sign a user in, unless the operator changes or deletes the account meanwhile."""
+        with _refusing_deleted_user(request, user):
+            super().login(request, user)
+
+    def post_login(self, request: HttpRequest, user: User, **options: object) -> object:
+        """Add the session to the user's list, under the same condition as ``login``."""
+        with _refusing_deleted_user(request, user):
+            return super().post_login(request, user, **options)
 
     def send_mail(self, template_prefix: str, email: str, context: dict[str, object]) -> None:
         """Send or print a code, or end the request with status 503."""
