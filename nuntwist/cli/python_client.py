@@ -135,5 +135,9 @@ def confirm(question: str) -> None:
     :raise CliError: unless the answer is yes.
     """
     print(f"{printable(question)} [y/N] ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    try:
+        answer = sys.stdin.readline()
+    except UnicodeDecodeError:
+        answer = ""
+    if answer.strip().lower() not in ("y", "yes"):
         raise CliError("Nothing was removed.")

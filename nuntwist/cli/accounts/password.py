@@ -40,6 +40,9 @@ def set_password(email: str, create: bool) -> None:
 def _read_password() -> str:
     if sys.stdin is None:
         raise CliError("Give the password on standard input.")
-    if sys.stdin.isatty():
+    if not sys.stdin.isatty():
+        return sys.stdin.buffer.readline(MAX_LINE).decode().rstrip("\r\n")
+    try:
         return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
-    return sys.stdin.buffer.readline(MAX_LINE).decode().rstrip("\r\n")
+    except click.Abort:
+        raise CliError("The password was not set.") from None

@@ -10,6 +10,7 @@ import click
 
 from nuntwist.cli.classic_client import STEP_SECONDS, RemoteNode, word
 from nuntwist.cli.output import interruptible, say
+from nuntwist.cli.python_client import confirm, require_terminal, yes_option
 from nuntwist.errors import counted
 
 PURGE_SECONDS: Final = 86_400.0
@@ -39,12 +40,15 @@ def purge(node: RemoteNode, name: str, unfinished: bool) -> None:
 
 
 @click.command()
-@click.confirmation_option(prompt="Files that only another deployment uses will be deleted. Go on?")
+@yes_option
 @click.pass_obj
-def adopt(node: RemoteNode) -> None:
+def adopt(node: RemoteNode, yes: bool) -> None:
     """Let this deployment, and no other, delete from NUN_FILES.
 
     Run it when a restored or copied deployment has replaced the original, never on a staging copy.
     """
+    if not yes:
+        require_terminal("Adopting the files")
+        confirm("Files that only another deployment uses will be deleted. Go on?")
     node.expect("files-adopt", re.compile(r"empty\Z"))
     say("This deployment now owns its file store.")
