@@ -469,6 +469,8 @@ class NodeService(MultiService):
             config, self._budget, self._reactor, may_raise=self._owns_process
         )
         settings = policy_settings(config, self._budget, connections)
+        # The server log must state the limit that applies.
+        self._budget = replace(self._budget, connections=connections)
         self._policy = ConnectionPolicy(
             self.node.counters, self._clock, settings, self.node.client_memory
         )

@@ -69,6 +69,7 @@ def test_on_simulated_macos_a_node_limits_connections_and_keeps_its_data(tmp_pat
     # macOS before anything is imported.
     with Process(tmp_path, variables=variables, before=["env"], setup=AS_ON_MACOS) as node:
         assert "select reactor can watch 1024 files, so 824 connections are allowed" in node.log
+        assert "824 connections, of which" in node.log
         node.create("d")
         with node.select("d") as first, ExitStack() as crowd:
             served = 0
