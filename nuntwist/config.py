@@ -19,7 +19,16 @@ from dataclasses import InitVar, dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
-from nuntwist.base.addresses import PROXIED, UNIX, has_tls, is_elsewhere, is_local, is_unix
+from nuntwist.base.addresses import (
+    PROXIED,
+    UNIX,
+    has_credentials,
+    has_tls,
+    hide_credentials,
+    is_elsewhere,
+    is_local,
+    is_unix,
+)
 from nuntwist.base.service_links import is_service_link
 from nuntwist.errors import ConfigError
 from nuntwist.settings import SETTINGS, WELL_KNOWN, Setting, Settings
@@ -218,6 +227,10 @@ def _read(setting: Setting, source: str, text: str) -> Any:
     try:
         return setting.read(text)
     except ValueError as error:
+        if has_credentials(text):
+            # The parser's reason may quote a part of the password.
+            reason = "it must not contain a user or a password"
+            raise ConfigError(f"{source} is {hide_credentials(text)!r}: {reason}.") from None
         raise ConfigError(f"{source} is {text!r}: {error}.") from None
 
 

@@ -168,7 +168,9 @@ bucket = matching(
 base_url = matching(
     r"https?://[\w.:\[\]-]+", "it must be a URL without a path, such as http://accounts:3020"
 )
-url = matching(r"https?://[^\s/?#][^\s?#]*", "it must be an address such as https://s3.example.com")
+url = matching(
+    r"https?://[^\s/?#@][^\s?#@]*", "it must be an address such as https://s3.example.com"
+)
 
 
 def kind(*known: str) -> Callable[[str], str]:
@@ -229,13 +231,15 @@ def folder_or_bucket(text: str) -> str:
 
 def listeners(text: str) -> tuple[str, ...]:
     """Read addresses to listen on; ``~/`` in a path is the home directory."""
+    if re.search(r"(^|,)\s*(?!unix:)\w+://", text):
+        raise ValueError("it must be an address such as 127.0.0.1:3013, not a URL")
     home = quote(os.path.expanduser("~"))
     return tuple(
         re.sub("(?<=[:=])~(?=/)", lambda _: home, listener) for listener in parse_listeners(text)
     )
 
 
-_ORIGIN = re.compile(r"null|[a-z][a-z0-9+.-]*://[^\s/?#*]+|[a-z0-9.-]+:[0-9]+")
+_ORIGIN = re.compile(r"null|[a-z][a-z0-9+.-]*://[^\s/?#*@]+|[a-z0-9.-]+:[0-9]+")
 """The last alternative accepts ``host:port``, which Java's WebSocket client Tyrus sends."""
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
 from nuntwist.accounts.sign_up import SignUpPolicy
-from nuntwist.base.addresses import is_postgresql
+from nuntwist.base.addresses import has_credentials, is_postgresql
 from nuntwist.base.service_links import is_service_link
 from nuntwist.errors import NodeError
 
@@ -131,6 +131,9 @@ def read(environ: Mapping[str, str]) -> Config:
             )
     given = {name: value for name, value in environ.items() if value}
     origin, host = _origin(given)
+    for name in ("ACCOUNTS_NODE", "ACCOUNTS_GITHUB_URL"):
+        if has_credentials(given.get(name, "")):
+            raise AccountsStartError(f"{name} must not contain a user or a password.")
     node_url = given.get("ACCOUNTS_NODE", "http://127.0.0.1:3013").rstrip("/")
     if _url(node_url, "http", "https") is None:
         raise AccountsStartError("ACCOUNTS_NODE must be a URL, such as http://127.0.0.1:3013.")
@@ -289,9 +292,14 @@ def ehlo_name(host: str) -> str:
 def _mail(given: Mapping[str, str]) -> SplitResult | None:
     meaning = "print, or a URL such as smtps://USER:PASSWORD@HOST"
     text = _required(given, "ACCOUNTS_MAIL", meaning)
+    if text == "print":
+        return None
     url = _url(text, *MAIL_PORTS)
-    if url is None and text != "print":
-        raise AccountsStartError(f"ACCOUNTS_MAIL must be {meaning}.")
+    # An unencoded "/", "?" or "#" would turn the user and the password into a host and a port.
+    if url is None or "@" in url.path + url.query + url.fragment:
+        raise AccountsStartError(
+            f"ACCOUNTS_MAIL must be {meaning}. Percent-encode the special characters of a password."
+        )
     return url
 
 

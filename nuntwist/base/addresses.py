@@ -25,6 +25,7 @@ NOWHERE = "restore-app.invalid:3014"
 _OFF = frozenset({"", "off", "none"})
 _HOST_PORT = re.compile(r"(?P<host>\[[^\[\]]*\]|[^:\[\]=]*):(?P<port>[0-9]+)")
 _HOST_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
+_CREDENTIALS = re.compile(r"\A(\s*[\w+.-]+://)?+(?:[^:]*+:.*|[^/]*)@", re.DOTALL)
 _TYPES = frozenset({"tcp", "tcp6", "ssl", "unix", "systemd", "haproxy"})
 _FORMS = (
     "an address is host:port, :port, [ipv6]:port, off,"
@@ -132,6 +133,19 @@ def is_local(endpoint: str) -> bool:
 def has_tls(endpoint: str) -> bool:
     """Whether an endpoint speaks TLS."""
     return endpoint.removeprefix(PROXIED).startswith("ssl:")
+
+
+def has_credentials(url: str) -> bool:
+    """Whether a URL, or a list of URLs, seems to contain a user or a password.
+
+    A URL parser cannot tell: in ``http://ann:57#x@host`` it finds the host "ann" and the port 57.
+    """
+    return bool(_CREDENTIALS.match(url))
+
+
+def hide_credentials(url: str) -> str:
+    """Return a URL for a message, with asterisks for all that may be its user and its password."""
+    return _CREDENTIALS.sub(r"\1***@", url)
 
 
 def is_postgresql(url: str) -> bool:

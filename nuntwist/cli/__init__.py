@@ -196,11 +196,13 @@ def nun_db(
 
     To begin, run "nun-db init my-app", and then "nun-db dev my-app".
     """
+    from nuntwist.base.addresses import hide_credentials
     from nuntwist.cli.classic_client import STEP_SECONDS, RemoteNode
 
     if context.get_parameter_source("host") is click.core.ParameterSource.DEFAULT:
         host = _url_of_serve() or host
-    first, *others = (url.strip(" ") for url in host.split(","))
+    # Credentials are refused when the URL is used. A comma in a password must not split it first.
+    first, *others = (url.strip(" ") for url in hide_credentials(host).split(","))
     # Refuse --ca-file unless a URL uses TLS. The subcommand ``import`` does this check itself,
     # because the URL of its source server may be the one that uses TLS.
     if context.invoked_subcommand not in ("import", "help", "completion"):

@@ -20,12 +20,14 @@ import tempfile
 from collections.abc import Callable, Iterator
 from typing import IO, Any, Final
 
+from nuntwist.base.addresses import has_credentials
 from nuntwist.cli.output import CliError, shown, write
 from nuntwist.storage.backups.format import MAGIC
 from nuntwist.storage.data_directory import DiskFiles, flush_to_disk
 
 STANDARD: Final = "-"
 S3: Final = "s3://"
+_NO_CREDENTIALS: Final = "must not contain credentials: set NUN_S3_KEY_ID and NUN_S3_SECRET_KEY."
 INCOMPLETE: Final = ".incomplete"
 """The suffix of a backup that lacks something, and so must not replace an earlier one."""
 Write = Callable[[bytes], object]
@@ -179,10 +181,20 @@ def file_errors(name: str) -> Iterator[None]:
 # -- S3 ----------------------------------------------------------------------------------------
 
 
+def refuse_s3_credentials(name: str) -> None:
+    """Raise CliError for a name such as ``s3://KEY:SECRET@BUCKET``, which errors would quote."""
+    bucket = name.removeprefix(S3).partition("/")[0]
+    if name.startswith(S3) and ":" in bucket and "@" in name:
+        raise CliError(f"An s3:// URL {_NO_CREDENTIALS}")
+
+
 def s3_settings() -> tuple[str, str, str]:
     """Return the URL of the S3 service, the key id and the secret key; each may be empty."""
     get = os.environ.get
-    return get("NUN_S3_API_URL", ""), get("NUN_S3_KEY_ID", ""), get("NUN_S3_SECRET_KEY", "")
+    url = get("NUN_S3_API_URL", "")
+    if has_credentials(url):
+        raise CliError(f"NUN_S3_API_URL {_NO_CREDENTIALS}")
+    return url, get("NUN_S3_KEY_ID", ""), get("NUN_S3_SECRET_KEY", "")
 
 
 def _archives_in_s3(name: str) -> Iterator[str]:
@@ -201,6 +213,7 @@ def _archives_in_s3(name: str) -> Iterator[str]:
 @contextlib.contextmanager
 def _object(name: str) -> Iterator[tuple[Any, tuple[str, str]]]:
     """Yield a boto3 client and the (bucket, key) of an S3 URL; turn S3 errors into CliError."""
+    refuse_s3_credentials(name)
     bucket, _, key = name.removeprefix(S3).partition("/")
     if not bucket or not key or key.endswith("/"):
         raise CliError(f"{name!r} is not the name of an object, as in s3://bucket/key.")

@@ -25,6 +25,7 @@ from urllib.parse import SplitResult, urlsplit
 
 import click
 
+from nuntwist.base.addresses import has_credentials
 from nuntwist.cli.output import CliError
 from nuntwist.protocol.classic.fixed_texts import INVALID_AUTH, NO_SUCH_RESTORE, VALID_AUTH
 
@@ -293,6 +294,8 @@ class RemoteNode:
         return dict(_LISTED.findall(response.partition("\n")[2]))
 
     def _url(self) -> SplitResult:
+        if has_credentials(self.host):
+            raise CliError("The URL of a node must not contain credentials: use --user and --pwd.")
         try:
             url = urlsplit(self.host)
             (url.hostname or "").encode("idna")
@@ -301,8 +304,6 @@ class RemoteNode:
             sound = False
         if not sound or not url.path.isascii() or re.search(r"[\s\x00-\x1f\x7f]", self.host):
             raise CliError(f"{self.host!r} is not the URL of a node, as in http://127.0.0.1:3013.")
-        if url.username is not None:
-            raise CliError("The URL of a node must not contain credentials: use --user and --pwd.")
         return url
 
     def _tls(self) -> ssl.SSLContext | None:

@@ -10,7 +10,7 @@ from msgspec import Raw, Struct, json
 from msgspec.structs import asdict
 
 from nuntwist.client.calls.arguments import checked_methods
-from nuntwist.client.connection import ConnectionSettings
+from nuntwist.client.connection import ConnectionSettings, refuse_credentials
 from nuntwist.client.database import Database, Transport
 from nuntwist.client.driver import NetworkDriver
 from nuntwist.client.errors import Invalid
@@ -274,6 +274,8 @@ class Admin:
         :raise Invalid: if a URL is wrong.
         """
         urls = url if isinstance(url, str) else ",".join(url)
+        # A node of release 2.2.0 would write the password to its audit log.
+        refuse_credentials(urls)
         await self._run("$admin", _command("link-db", database, urls, user, token))
 
     async def unlink_database(self, database: str, name: str) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import random
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -131,19 +132,28 @@ def proxies_of(settings: ConnectionSettings) -> dict[str, Proxy | None]:
     return {websocket_url(url): proxy_for(url) for url in settings.urls}
 
 
+def refuse_credentials(url: str) -> None:
+    """Raise :class:`Invalid` if a URL seems to contain a user or a password.
+
+    This is the test of :func:`nuntwist.base.addresses.has_credentials`, which a client does not
+    import.
+    """
+    if re.match(r"(\s*[\w+.-]+://)?+([^:]*+:.*|[^/]*)@", url, re.DOTALL):
+        raise Invalid("the URL of a node must not contain a user or a password")
+
+
 def websocket_url(url: str) -> str:
     """Return the address of the WebSocket of a node.
 
     :raise Invalid: if the text is not the URL of a node.
     """
+    refuse_credentials(url)
     try:
         parts = urlsplit(url)
         (parts.hostname or "").encode("idna")
         is_valid = parts.scheme in _SCHEMES and parts.hostname and parts.port != 0
     except ValueError:
         is_valid = False
-    if "@" in url and (not is_valid or parts.username is not None):
-        raise Invalid("the URL of a node must not contain a user or a password")
     if not is_valid or not url.isascii() or not url.isprintable() or " " in url:
         raise Invalid(f"{url!r} is not the URL of a node, as in http://127.0.0.1:3013")
     path = parts.path.rstrip("/").removesuffix("/v1/ws")

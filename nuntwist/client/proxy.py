@@ -74,14 +74,17 @@ def proxy_for(url: str) -> Proxy | None:
     except ValueError:
         # Do not show the value, which may contain a password.
         raise Invalid(
-            f"{scheme}_proxy must name an HTTP proxy, as in http://proxy:3128;"
-            f" to connect directly, add {host} to no_proxy"
+            f"{scheme}_proxy must name an HTTP proxy, as in http://proxy:3128, with any password"
+            f" percent-encoded; to connect directly, add {host} to no_proxy"
         ) from None
 
 
 def _parse(text: str, target: str) -> Proxy:
     parts = urlsplit(text if "://" in text else f"http://{text}")
     if parts.scheme != "http" or not parts.hostname or parts.port == 0:
+        raise ValueError
+    # An unencoded "/", "?" or "#" would turn the user and the password into a host and a port.
+    if "@" in parts.path + parts.query + parts.fragment:
         raise ValueError
     lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}"]
     if parts.username is not None:

@@ -23,6 +23,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from nuntwist.base.addresses import hide_credentials
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import PERMISSION_PREFIX, SIGNED
 from nuntwist.errors import SHOWN, CommandError, Error, shorten
@@ -138,6 +139,8 @@ def shown(command: ClassicCommand, arguments: Sequence[bytes | int]) -> list[str
             # the beginning of a password with spaces.
             token = command.arguments[number + 1]
             secret = token.kind is not ArgumentKind.WORD or not arguments[number + 1]
+        if argument.name in ("URLS", "LINK") and isinstance(value, bytes):
+            value = hide_credentials(value.decode(errors="replace")).encode()
         longest = MAX_LIST if argument.name == "LIST" else SHOWN
         texts.append(HIDDEN if secret else _text(value, longest))
     return texts

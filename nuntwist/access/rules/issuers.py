@@ -8,6 +8,8 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
+from nuntwist.base.addresses import has_credentials
+
 TENANT: Final = "{tenantid}"
 """The placeholder for the tenant in an issuer. Microsoft Entra publishes its issuer in this
 form."""
@@ -25,7 +27,7 @@ def is_safe_url(url: str, allow_http: bool = False) -> bool:
         parts = urlsplit(url)
         host = parts.hostname or ""
         is_plain = url.isascii() and url.isprintable()
-        if not (host and is_plain and parts.port != 0 and parts.username is None) or " " in url:
+        if not (host and is_plain and parts.port != 0) or " " in url or has_credentials(url):
             return False
         if parts.scheme != "http":
             return parts.scheme == "https"

@@ -16,7 +16,14 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
-from nuntwist.cli.archive_files import S3, STANDARD, archives_beside, reading, s3_settings
+from nuntwist.cli.archive_files import (
+    S3,
+    STANDARD,
+    archives_beside,
+    reading,
+    refuse_s3_credentials,
+    s3_settings,
+)
 from nuntwist.cli.output import remark, shown
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files.checksum import Checksum
@@ -60,6 +67,7 @@ class BackupFolder:
     """The objects of backups, in a directory or at ``s3://BUCKET/PREFIX``."""
 
     def __init__(self, location: str) -> None:
+        refuse_s3_credentials(location)
         self.location = location
         self._lock = ""
 

@@ -13,9 +13,9 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
-from nuntwist.base.addresses import is_loopback
+from nuntwist.base.addresses import hide_credentials, is_loopback
 from nuntwist.base.log_entry import stamp_milliseconds
-from nuntwist.client.connection import websocket_url
+from nuntwist.client.connection import refuse_credentials, websocket_url
 from nuntwist.client.errors import Invalid
 from nuntwist.database import json_values
 from nuntwist.database.catalogue import Catalogue
@@ -96,7 +96,8 @@ class LinkOperations:
         elif text in state.peers:
             links.forget_caller(site, text)
         else:
-            raise CommandError(b"there is no such link: " + shorten(link), ErrorKind.NOT_FOUND)
+            shown = shorten(hide_credentials(text).encode())
+            raise CommandError(b"there is no such link: " + shown, ErrorKind.NOT_FOUND)
         links.review()
 
     @operation(Needs.ADMIN, writes=True, waits=True, only_reports=True)
@@ -143,6 +144,8 @@ def _check_urls(urls: bytes) -> list[str]:
     if len(urls) > MAX_URLS:
         raise CommandError(b"the URLs of a link may have %d bytes" % MAX_URLS)
     try:
+        # This comes first, because a password may contain a comma.
+        refuse_credentials(urls.decode())
         checked = [websocket_url(url) for url in urls.decode().split(",")]
     except Invalid as error:
         raise CommandError(shorten(str(error).encode(), 200)) from None
