@@ -29,6 +29,8 @@ from nuntwist.sessions.eviction import (
 
 COUNTED_BYTES: Final = 16 << 10
 """:class:`BufferMemory` does not count buffers of up to this many bytes."""
+SMALL_BYTES: Final = 128 << 10
+"""The most that a connection holds for a small request, or for a large one before its admission."""
 
 
 class BufferMemory:
@@ -93,6 +95,57 @@ class BufferMemory:
         self._closed(f"{peer_of(connection)}, which held {self.size_of(connection)} bytes")
         self.set_size(connection, 0)
         connection.abort("the buffers of all connections take too much memory")
+
+
+class InputMemory(BufferMemory):
+    """The input that has not run yet.
+
+    Small requests never wait, so a flood of them would at once refill any room that was made for a
+    large one. The small buffers of visitors therefore only borrow what they hold beyond a quarter
+    of the limit: large requests count it as room, and take it back as their bytes arrive.
+    """
+
+    def __init__(
+        self, minimum: int, closed: Callable[[str], object], pool: ClientMemory | None = None
+    ) -> None:
+        super().__init__(minimum, closed, pool)
+        self._large: set[IConnection] = set()
+        self._small: dict[IConnection, int] = {}
+        self._small_total = 0
+
+    @property
+    def kept_by_small(self) -> int:
+        """The bytes of small buffers that do not give way to large requests."""
+        return min(self._small_total, self.limit // 4)
+
+    @property
+    def room_for_large(self) -> int:
+        """The bytes by which large requests may grow now."""
+        return self.room + self._small_total - self.kept_by_small
+
+    def begin_large(self, connection: IConnection) -> None:
+        """Record that a connection's buffer, however small, is the start of a large request."""
+        self._large.add(connection)
+        self._small_total -= self._small.pop(connection, 0)
+
+    def end_large(self, connection: IConnection) -> None:
+        """Undo :meth:`begin_large`, from the next call of :meth:`set_size` on."""
+        self._large.discard(connection)
+
+    def set_size(self, connection: IConnection, size: int) -> None:
+        self._small_total -= self._small.pop(connection, 0)
+        is_small = COUNTED_BYTES < size <= SMALL_BYTES and connection not in self._large
+        if is_small and holder_of_connection(connection).rank == VISITOR:
+            self._small[connection] = size
+            self._small_total += size
+        super().set_size(connection, size)
+
+    def take_back(self) -> None:
+        if self.room < 0 <= self.room_for_large:
+            sizes = self._small.copy()
+            for connection in victims(sizes, self.total, self.limit, holder_of_connection):
+                self.close(connection)
+        super().take_back()
 
 
 class OutputMemory(BufferMemory):

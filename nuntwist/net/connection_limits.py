@@ -20,7 +20,7 @@ from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_throttle import OTHER_REASONS, LogThrottle
 from nuntwist.base.metrics import Counters
-from nuntwist.net.buffer_memory import BufferMemory, OutputMemory
+from nuntwist.net.buffer_memory import InputMemory, OutputMemory
 from nuntwist.net.connection_slots import ConnectionLimit
 from nuntwist.net.http.heads import MAX_HEAD
 from nuntwist.net.interfaces import IConnection, IHttpConnection, ITimedConnection
@@ -168,7 +168,7 @@ class ConnectionPolicy:
             trusted=self.trusted,
             seconds=clock.seconds,
         )
-        self.input_memory = BufferMemory(
+        self.input_memory = InputMemory(
             settings.input_total, partial(self.report, "unfinished_closed"), pool
         )
         self.output_memory = OutputMemory(

@@ -8,10 +8,12 @@ reading some large requests, and TCP makes their clients wait. Small requests ne
   This is Dijkstra's banker's algorithm for one resource.
 - A request that is being read also *reserves* its missing bytes against requests that have not been
   admitted. It keeps only as much as its speed justifies, so a trickling client reserves little.
-- The address that uses the least memory is admitted first.
+- The address whose large requests have used the least memory recently is admitted first. So a
+  client that was ended gains nothing by reconnecting.
 
-While requests wait, the node makes room by ending stalled requests, and later those of an address
-that is far above its share.
+While requests wait, the node makes room for one of them each second, by ending stalled requests and
+the slow ones of addresses that have used far more. Later it ends any request of an address that is
+far above its share.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from nuntwist.base.clock import IClock
-from nuntwist.net.buffer_memory import BufferMemory, holder_of_connection, peer_of
+from nuntwist.net.buffer_memory import SMALL_BYTES, InputMemory, holder_of_connection, peer_of
 from nuntwist.net.interfaces import IConnection, IRequestReader
 from nuntwist.net.timeouts import ConnectionTimeout, has_unread_input
 from nuntwist.sessions.eviction import PROGRESS_BYTES, STALL_SECONDS, VISITOR, is_far_above_share
@@ -37,6 +39,11 @@ SPEED_SECONDS: Final = 0.5
 """The time over which the speed of a request is measured."""
 RESERVED_SECONDS: Final = 60.0
 """A request reserves at most the bytes that arrive in this time at its current speed."""
+SLOW_DIVISOR: Final = 16
+"""A request is *slow* if the memory that it holds and reserves, divided by this, does not arrive
+within ``STALL_SECONDS``. For 1 MiB, that is a line of under 64 kbit/s."""
+AVERAGE_SAMPLES: Final = 60
+"""The span of the moving average of an address's memory, in periods of ``MAKE_ROOM_SECONDS``."""
 FAIR_SHARE_SECONDS: Final = 15.0
 """How long a request waits before an address that is far above its share has to make room."""
 MAX_WAIT_SECONDS: Final = 300.0
@@ -52,6 +59,7 @@ class _LargeRequest:
     :ivar missing: the most that may still arrive.
     :ivar measured: what had arrived at ``measured_at``, when its speed was last measured.
     :ivar since: when it last made progress, or began to wait.
+    :ivar paced: what had arrived at ``paced_at``, when it last proved not to be slow.
     :ivar may_wait: False for a back end or the admin.
     """
 
@@ -64,6 +72,18 @@ class _LargeRequest:
     reserved: int = 0
     measured: int = 0
     measured_at: float = 0.0
+    paced: int = 0
+    paced_at: float = 0.0
+
+    @property
+    def size(self) -> int:
+        """The bytes that the request holds and reserves."""
+        return self.received + self.reserved
+
+    @property
+    def is_half_read(self) -> bool:
+        """Whether more has arrived than the node reads before it admits a request."""
+        return self.received > SMALL_BYTES
 
 
 class LargeRequests:
@@ -76,7 +96,7 @@ class LargeRequests:
 
     def __init__(
         self,
-        memory: BufferMemory,
+        memory: InputMemory,
         timeout: ConnectionTimeout,
         clock: IClock,
         report: Callable[[str, str], object],
@@ -88,6 +108,7 @@ class LargeRequests:
         self._reading: dict[IConnection, _LargeRequest] = {}
         self._waiting: dict[IConnection, _LargeRequest] = {}
         self._reserved = 0
+        self._average_usage = Counter[str]()
         self._make_room_at = 0.0
         self._checks = ConnectionTimeout(CHECK_SECONDS, clock, lambda _: self._check())
 
@@ -100,7 +121,7 @@ class LargeRequests:
         if announced <= LARGE_BYTES or received < PROGRESS_BYTES:
             return
         # A request of unknown length must not wait until nearly all the memory is free.
-        plausible = max(announced + LARGE_BYTES, self._memory.limit // 2)
+        plausible = max(announced + LARGE_BYTES, self._memory.limit // 3)
         missing = max(0, min(limit, plausible, self._memory.limit) - received)
         request = self._reading.get(connection) or self._waiting.get(connection)
         is_new = request is None
@@ -114,32 +135,45 @@ class LargeRequests:
             )
         self._note_progress(request, received, missing)
         if is_new:
-            is_next = not self._waiting and self._fits(request, is_first_of_address=False)
+            self._memory.begin_large(connection)
+            is_next = not self._waiting and self._fits(request, has_priority=False)
             if is_next or not request.may_wait:
                 self._begin_reading(request)
             else:
                 self._wait(request)
-        elif request.may_wait and connection in self._reading and missing > self._memory.room:
+        elif (
+            request.may_wait
+            and connection in self._reading
+            and missing > self._memory.room_for_large
+        ):
             self._wait(request)
         if self not in self._checks:
             self._checks.start(self)
 
     def forget(self, connection: IConnection) -> None:
         """Forget a connection's request, which is complete or has failed."""
-        if (request := self._reading.pop(connection, None)) is not None:
-            self._reserve(request, 0)
-        elif (request := self._waiting.pop(connection, None)) is not None:
-            request.connection.wait_for_memory(False)
+        if connection in self._reading or connection in self._waiting:
+            self._memory.end_large(connection)
+            self._remove(connection)
 
     def stop(self) -> None:
         """Cancel the timer."""
         self._checks.stop()
+
+    def _remove(self, connection: IConnection) -> None:
+        if (request := self._reading.pop(connection, None)) is not None:
+            self._reserve(request, 0)
+        elif (request := self._waiting.pop(connection, None)) is not None:
+            request.connection.wait_for_memory(False)
 
     def _note_progress(self, request: _LargeRequest, received: int, missing: int) -> None:
         if received // PROGRESS_BYTES > request.received // PROGRESS_BYTES:
             request.since = self._seconds()
         if received // LARGE_BYTES > request.received // LARGE_BYTES:
             self._timeout.start(request.connection)
+        if received - request.paced >= request.size // SLOW_DIVISOR:
+            request.paced = received
+            request.paced_at = self._seconds()
         request.received = received
         request.missing = missing
         self._reserve(request, request.reserved)
@@ -149,29 +183,39 @@ class LargeRequests:
         self._reserved += size - request.reserved
         request.reserved = size
 
-    def _fits(self, request: _LargeRequest, *, is_first_of_address: bool) -> bool:
-        room = self._memory.room - self._reserved
-        if self._reserved:
-            # Some room is left for small requests, and more for other addresses.
-            room -= self._memory.limit // (8 if is_first_of_address else 4)
+    def _fits(self, request: _LargeRequest, *, has_priority: bool = True) -> bool:
+        room = self._memory.room_for_large - self._reserved
+        # Some room is left for small requests, and more for other addresses. A half-read request
+        # may use that room, because it frees its memory only when it is complete.
+        if self._reading and not request.is_half_read:
+            room -= self._memory.limit // (8 if has_priority else 4)
         return request.missing <= room
 
     def _begin_reading(self, request: _LargeRequest) -> None:
         self._reading[request.connection] = request
         self._reserve(request, request.missing)
         request.since = self._seconds()
+        request.paced_at = request.since
         request.measured_at = request.since
         request.measured = request.received
 
     def _wait(self, request: _LargeRequest) -> None:
-        self.forget(request.connection)
+        self._remove(request.connection)
         self._waiting[request.connection] = request
         request.since = self._seconds()
         request.connection.wait_for_memory(True)
-        if len(self._waiting) > MAX_WAITING:
+        while self._is_queue_full():
             counts = Counter(waiting.address for waiting in self._waiting.values())
             newest_first = reversed(self._waiting.values())
             self._refuse(max(newest_first, key=lambda waiting: counts[waiting.address]))
+
+    def _is_queue_full(self) -> bool:
+        """Whether too many requests wait, or their first bytes leave less than half of the memory
+        for reading any of them."""
+        waiting = self._waiting.values()
+        held = sum(request.received for request in waiting if not request.is_half_read)
+        is_too_large = held + self._memory.kept_by_small > self._memory.limit // 2
+        return is_too_large or len(waiting) > MAX_WAITING
 
     def _refuse(self, request: _LargeRequest, event: str = "requests_refused") -> None:
         connection = request.connection
@@ -188,13 +232,37 @@ class LargeRequests:
                 self._reserve(request, int(speed * RESERVED_SECONDS))
                 request.measured = request.received
                 request.measured_at = now
-        if self._waiting:
-            self._admit_waiting()
-        if self._waiting and now >= self._make_room_at:
+        if now >= self._make_room_at:
             self._make_room_at = now + MAKE_ROOM_SECONDS
-            self._make_room()
+            self._update_average_usage()
+            if self._waiting:
+                self._make_room()
+        self._admit_waiting()
         if self._reading or self._waiting:
             self._checks.start(self)
+        else:
+            self._average_usage.clear()
+
+    def _admitted_usage(self) -> Counter[str]:
+        """Return the bytes of each address's admitted requests."""
+        usage = Counter[str]()
+        for request in (*self._reading.values(), *self._waiting.values()):
+            if request.is_half_read or request.connection in self._reading:
+                usage[request.address] += request.size
+        return usage
+
+    def _update_average_usage(self) -> None:
+        usage = self._admitted_usage()
+        # Waiting counts, so that a newcomer goes before addresses that keep the queue full. It
+        # counts only once, or a crowd at one address would always come last.
+        for address in {request.address for request in self._waiting.values()}:
+            usage[address] += SMALL_BYTES
+        averages = self._average_usage
+        for address in {*usage, *averages}:
+            averages[address] += (usage[address] - averages[address]) // AVERAGE_SAMPLES
+            # The sum of the averages is limited, so this minimum limits their number.
+            if address not in usage and averages[address] < PROGRESS_BYTES:
+                del averages[address]
 
     def _usage_by_address(self) -> Counter[str]:
         usage = self._memory.usage_by_address()
@@ -203,8 +271,9 @@ class LargeRequests:
         return usage
 
     def _in_fair_order(self) -> list[_LargeRequest]:
-        """Sort the waiting requests by the memory that their address would use before each."""
-        usage = self._usage_by_address()
+        """Sort the waiting requests by the memory that their address has used recently, and would
+        use before each."""
+        usage = self._admitted_usage() + self._average_usage
         usage_before = {}
         for request in self._waiting.values():
             usage_before[request] = usage[request.address]
@@ -212,31 +281,28 @@ class LargeRequests:
         return sorted(usage_before, key=usage_before.__getitem__)
 
     def _admit_waiting(self) -> None:
-        served = {request.address for request in self._reading.values() if request.reserved}
-        room = self._memory.room - self._reserved
-        if not any(
-            self._fits(request, is_first_of_address=request.address not in served)
-            for request in self._waiting.values()
-            if request.missing <= room
-        ):
-            # Sorting would examine all counted connections.
+        """Admit the requests that fit. The first of an address has priority, unless it overtakes
+        another request, which a stream of smaller ones could otherwise starve."""
+        room = self._memory.room_for_large - self._reserved
+        if all(request.missing > room for request in self._waiting.values()):
             return
+        served = {request.address for request in self._reading.values()}
+        is_overtaking = False
         for request in self._in_fair_order():
-            if request.missing > room:
-                continue
-            if self._fits(request, is_first_of_address=request.address not in served):
+            has_priority = request.address not in served and not is_overtaking
+            if request.missing <= room and self._fits(request, has_priority=has_priority):
                 served.add(request.address)
-                self.forget(request.connection)
+                self._remove(request.connection)
                 self._begin_reading(request)
                 self._timeout.start(request.connection)
+            else:
+                is_overtaking = True
 
     def _make_room(self) -> None:
         now = self._seconds()
-        for request in tuple(self._reading.values()):
-            is_stalled = request.may_wait and now - request.since >= STALL_SECONDS
-            if is_stalled and not has_unread_input(request.connection.transport):
-                self._refuse(request, "unfinished_closed")
-        for request in self._in_fair_order():
+        waiting = self._in_fair_order()
+        self._end_slow_requests(waiting[0])
+        for request in waiting:
             if now - request.since >= FAIR_SHARE_SECONDS:
                 self._enforce_fair_share(request)
                 self._resolve_deadlock()
@@ -245,15 +311,32 @@ class LargeRequests:
             if now - request.since >= MAX_WAIT_SECONDS:
                 self._refuse(request)
 
+    def _end_slow_requests(self, waiting: _LargeRequest) -> None:
+        """End stalled requests, and slow ones of addresses that have used far more, until a waiting
+        request fits. If all were ended, their clients could fill the memory with new ones, which
+        would be safe for ``STALL_SECONDS``."""
+        deadline = self._seconds() - STALL_SECONDS
+        usage = self._admitted_usage() + self._average_usage
+        has_priority = all(other.address != waiting.address for other in self._reading.values())
+        for request in tuple(self._reading.values()):
+            if self._fits(waiting, has_priority=has_priority):
+                return
+            is_stalled = request.since <= deadline
+            is_slow = request.paced_at <= deadline
+            has_used_more = is_far_above_share(usage[request.address], usage[waiting.address])
+            gives_way = request.may_wait and (is_stalled or (is_slow and has_used_more))
+            if gives_way and not has_unread_input(request.connection.transport):
+                self._refuse(request, "unfinished_closed")
+
     def _enforce_fair_share(self, waiting: _LargeRequest) -> None:
         """End the newest requests of addresses that even then are far above their share."""
         usage = self._usage_by_address()
         needed = usage[waiting.address] + waiting.missing
         for request in reversed([*self._reading.values(), *self._waiting.values()]):
-            if self._fits(waiting, is_first_of_address=True):
+            if self._fits(waiting):
                 return
-            size = request.received + request.reserved
-            is_worthwhile = request.may_wait and size > 2 * LARGE_BYTES
+            size = request.size
+            is_worthwhile = request.may_wait and size > SMALL_BYTES
             if is_worthwhile and is_far_above_share(usage[request.address] - size, needed):
                 usage[request.address] -= size
                 self._refuse(request, "unfinished_closed")
@@ -261,10 +344,10 @@ class LargeRequests:
 
     def _close_other_buffers(self, waiting: _LargeRequest, needed: int) -> None:
         """Close connections of addresses that hold far over ``needed`` bytes outside the queue, as
-        in many small requests, until the missing bytes of a waiting request are free."""
+        in commands that wait to run, until a waiting request fits."""
         usage = Counter[str]()
         for connection in self._memory.connections():
-            if waiting.missing <= self._memory.room:
+            if self._fits(waiting):
                 return
             rank, address, _ = holder_of_connection(connection)
             if rank != VISITOR or connection in self._waiting:

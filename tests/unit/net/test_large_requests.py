@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 from twisted.internet.address import IPv4Address
+from twisted.internet.protocol import connectionDone
 
 from nuntwist.net import large_requests
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.net.large_requests import FAIR_SHARE_SECONDS, NO_ROOM
+from nuntwist.net.large_requests import FAIR_SHARE_SECONDS, LARGE_BYTES, NO_ROOM
 from nuntwist.sessions.eviction import STALL_SECONDS
 from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport, client_frame
 
@@ -23,7 +26,12 @@ class Sender:
     """Sends one large request at ``speed`` bytes a second, while the node reads."""
 
     def __init__(
-        self, node: MemoryNode, kind: str = "http", speed: int = 100_000, host: str = "10.0.0.1"
+        self,
+        node: MemoryNode,
+        kind: str = "http",
+        speed: int = 100_000,
+        host: str = "10.0.0.1",
+        size: int = SIZE,
     ) -> None:
         self.speed = speed
         self.transport = MemoryTransport()
@@ -34,12 +42,12 @@ class Sender:
         if kind == "ws":
             self.protocol.dataReceived(UPGRADE % b"/")
             node.settle()
-        command = b"set k ".ljust(SIZE, b"x")
+        command = b"set k ".ljust(size, b"x")
         head = b"POST / HTTP/1.1\r\nHost: localhost\r\n"
         if kind == "http":
-            self.unsent = head + b"Content-Length: %d\r\n\r\n%b" % (SIZE, command)
+            self.unsent = head + b"Content-Length: %d\r\n\r\n%b" % (size, command)
         elif kind == "chunked":
-            body = b"%x\r\n%b\r\n0\r\n\r\n" % (SIZE, command)
+            body = b"%x\r\n%b\r\n0\r\n\r\n" % (size, command)
             self.unsent = head + b"Transfer-Encoding: chunked\r\n\r\n" + body
         else:
             self.unsent = client_frame(command) if kind == "ws" else command + b"\n"
@@ -60,12 +68,29 @@ class Sender:
         return NO_ROOM in self.transport.value()
 
 
+class Attacker:
+    """Sends the first ``burst`` bytes of a request, trickles, and reconnects when it is closed."""
+
+    def __init__(self, connect: Callable[[], Sender], burst: int) -> None:
+        self._connect = connect
+        self._sender = connect()
+        self._trickled = len(self._sender.unsent) + 10_000 - burst
+        self.speed = self._sender.speed
+
+    def send(self, size: int) -> None:
+        if self._sender.is_refused or self._sender.transport.aborted:
+            self._sender.protocol.connectionLost(connectionDone)
+            self._sender = self._connect()
+        rest_of_burst = len(self._sender.unsent) - self._trickled
+        self._sender.send(max(size, min(rest_of_burst, LARGE_BYTES)))
+
+
 @pytest.fixture
 def node() -> MemoryNode:
     return MemoryNode(policy=PolicySettings(input_total=LIMIT))
 
 
-def run(node: MemoryNode, senders: list[Sender], seconds: float) -> None:
+def run(node: MemoryNode, senders: Sequence[Sender | Attacker], seconds: float) -> None:
     for _ in range(int(seconds / STEP)):
         for sender in senders:
             sender.send(int(sender.speed * STEP))
@@ -103,14 +128,19 @@ def test_trickling_clients_do_not_hold_the_queue(node: MemoryNode) -> None:
     assert ordinary.is_served
 
 
+def fill_with_large_requests(node: MemoryNode, kind: str = "http") -> list[Sender]:
+    """Begin slowly, so that all requests are admitted, and then send most of each."""
+    senders = [Sender(node, kind, speed=0) for _ in range(4)]
+    for size in (60_000, SIZE - 120_000):
+        for sender in senders:
+            sender.send(size)
+            run(node, senders, 1)
+    return senders
+
+
 @pytest.mark.parametrize("kind", ["http", "ws", "tcp"])
 def test_stalled_requests_are_ended_only_when_another_waits(node: MemoryNode, kind: str) -> None:
-    stalled = []
-    for _ in range(4):
-        stalled.append(Sender(node, kind, speed=0))
-        run(node, stalled, STEP)
-        stalled[-1].send(SIZE - 20_000)
-        run(node, stalled, 1.5)
+    stalled = fill_with_large_requests(node, kind)
     run(node, stalled, 2 * STALL_SECONDS)
     assert not any(sender.is_refused for sender in stalled)
     ordinary = Sender(node, speed=250_000)
@@ -119,13 +149,23 @@ def test_stalled_requests_are_ended_only_when_another_waits(node: MemoryNode, ki
     assert any(sender.is_refused for sender in stalled)
 
 
-def test_an_address_far_above_its_share_makes_room_for_another(node: MemoryNode) -> None:
-    hostile: list[Sender] = []
-    for _ in range(4):
-        hostile.append(Sender(node, speed=0))
-        run(node, hostile, STEP)
-        hostile[-1].send(SIZE - 50_000)
-        run(node, hostile, 1.25)
+def test_a_slow_request_gives_way_only_to_another_address(node: MemoryNode) -> None:
+    slow = fill_with_large_requests(node)
+    for sender in slow:
+        sender.speed = 1_600
+    run(node, [*slow, Sender(node)], 2 * STALL_SECONDS)
+    assert not any(sender.is_refused for sender in slow)
+    newcomer = Sender(node, speed=250_000, host="10.0.0.2")
+    run(node, [*slow, newcomer], 6)
+    assert newcomer.is_served
+    assert sum(sender.is_refused for sender in slow) == 1
+
+
+def test_an_address_far_above_its_share_makes_room_even_if_it_is_not_slow(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(large_requests, "SLOW_DIVISOR", SIZE)
+    hostile = fill_with_large_requests(node)
     for sender in hostile:
         sender.speed = 1_600
     ordinary = Sender(node, speed=250_000, host="10.0.0.2")
@@ -134,35 +174,91 @@ def test_an_address_far_above_its_share_makes_room_for_another(node: MemoryNode)
     assert sum(sender.is_refused for sender in hostile) == 1
 
 
-def fill_with_small_requests(node: MemoryNode) -> list[MemoryTransport]:
-    transports = [MemoryTransport() for _ in range(64)]
-    head = b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 61000\r\n\r\n"
-    for transport in transports:
-        protocol = node.site.buildProtocol(None)
-        protocol.makeConnection(transport)
-        protocol.dataReceived(head + bytes(60_000))
-        node.settle()
-    return transports
+def attack(
+    node: MemoryNode, addresses: int, count: int, size: int, burst: int, speed: int
+) -> list[Attacker]:
+    hosts = [f"10.6.6.{number % addresses}" for number in range(count)]
+    return [Attacker(partial(Sender, node, "http", speed, host, size), burst) for host in hosts]
 
 
-def test_many_small_requests_of_one_address_make_room_for_another(node: MemoryNode) -> None:
-    hostile = fill_with_small_requests(node)
+@pytest.mark.parametrize(("kind", "addresses"), [("http", 1), ("http", 30), ("tcp", 30)])
+def test_a_flood_of_small_requests_does_not_delay_a_large_one(
+    node: MemoryNode, kind: str, addresses: int
+) -> None:
+    trickling = Sender(node, speed=1_600, host="10.7.7.7")
+    hostile = attack(node, addresses, count=75, size=61_000, burst=60_000, speed=0)
+    run(node, [trickling, *hostile], 1)
+    newcomer = Sender(node, kind, speed=250_000)
+    run(node, [trickling, *hostile, newcomer], 4.5)
+    assert newcomer.is_served
+
+
+@pytest.mark.parametrize(
+    ("size", "burst", "speed"), [(100_000, 99_000, 0), (400_000, 300_000, 1_600)]
+)
+def test_the_chunks_of_an_upload_pass_30_addresses_that_fill_the_queue(
+    node: MemoryNode, size: int, burst: int, speed: int
+) -> None:
+    hostile = attack(node, addresses=30, count=60, size=size, burst=burst, speed=speed)
+    run(node, hostile, 12)
+    deadline = node.clock.seconds() + 30
+    for _ in range(3):
+        chunk = Sender(node, speed=200_000)
+        while not chunk.is_served:
+            # A fast line is read several times in each step.
+            run(node, [*hostile, *[chunk] * 5], STEP)
+            assert node.clock.seconds() < deadline
+
+
+@pytest.mark.parametrize("flood", [0, 64])
+def test_a_class_on_a_slow_line_loses_no_request(node: MemoryNode, flood: int) -> None:
+    hostile = attack(node, addresses=30, count=flood, size=61_000, burst=60_000, speed=0)
+    run(node, hostile, 1)
+    pupils = [Sender(node, speed=8_000, size=200_000) for _ in range(30)]
+    run(node, pupils, 10)
+    neighbour = Sender(node, size=300_000, host="10.0.0.2")
+    run(node, [*pupils, neighbour], 90)
+    assert all(sender.is_served for sender in [*pupils, neighbour])
+
+
+def test_the_first_bytes_of_waiting_requests_get_half_of_the_memory(node: MemoryNode) -> None:
+    crowd = [Sender(node, "tcp") for _ in range(50)]
+    for sender in crowd:
+        sender.send(60_000)
+    waiting = [sender for sender in crowd[3:] if not sender.is_refused]
+    assert len(waiting) == LIMIT // 2 // 70_000
+
+
+def test_the_small_requests_of_the_admin_do_not_give_way(node: MemoryNode) -> None:
+    memory = node.policy.input_memory
+    for _ in range(12):
+        client = node.tcp()
+        client.ask("auth nun nun-pwd")
+        memory.set_size(client.protocol, 120_000)
+    assert memory.room_for_large == memory.room
+
+
+def fill_with_commands(node: MemoryNode) -> list[MemoryTransport]:
+    """Count input that is complete, and waits to run."""
+    clients = [node.tcp() for _ in range(24)]
+    for client in clients:
+        node.policy.input_memory.set_size(client.protocol, 160_000)
+    return [client.transport for client in clients]
+
+
+def test_the_waiting_commands_of_one_address_make_room_for_another(node: MemoryNode) -> None:
+    trickling = Sender(node, speed=1_600, host="10.7.7.7", size=200_000)
+    hostile = fill_with_commands(node)
     ordinary = Sender(node, speed=250_000)
-    run(node, [ordinary], FAIR_SHARE_SECONDS - 1)
+    run(node, [trickling, ordinary], FAIR_SHARE_SECONDS - 1)
     assert not any(transport.aborted for transport in hostile)
-    run(node, [ordinary], 6)
+    run(node, [trickling, ordinary], 6)
     assert ordinary.is_served
     assert sum(transport.aborted for transport in hostile) < 16
 
 
 def test_a_newer_request_does_not_postpone_the_fair_share(node: MemoryNode) -> None:
-    hostile = fill_with_small_requests(node)
-    # An earlier request makes this address use more memory than that of the newcomer.
-    earlier = MemoryTransport()
-    earlier.peerAddr = IPv4Address("TCP", "10.0.0.1", 1)
-    protocol = node.lines.buildProtocol(None)
-    protocol.makeConnection(earlier)
-    protocol.dataReceived(b"set k ".ljust(20_000, b"x"))
+    hostile = fill_with_commands(node)
     ordinary = Sender(node)
     run(node, [ordinary], FAIR_SHARE_SECONDS - 1)
     Sender(node, host="10.0.0.2")
@@ -207,8 +303,8 @@ def test_a_large_response_is_refused_until_a_stalled_reader_can_be_closed(node: 
 def test_a_waiting_request_causes_one_scan_of_the_connections_a_second(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fill_with_small_requests(node)
+    fill_with_commands(node)
     scan = Mock(wraps=node.policy.input_memory.usage_by_address)
     monkeypatch.setattr(node.policy.input_memory, "usage_by_address", scan)
-    run(node, [Sender(node)], 5)
+    run(node, [Sender(node, host="192.168.1.1")], FAIR_SHARE_SECONDS + 5)
     assert scan.call_count == 5
