@@ -16,7 +16,7 @@ from nuntwist.cli.output import CliError, printable, remark, say
 
 TEMPLATES: Final = Path(__file__).with_name("templates")
 _COPY_SOURCES: Final = b"COPY . .\n"
-_COPY_PAGES: Final = b"COPY --from=pages /app/public public\n"
+_COPY_BUILT: Final = b"COPY --from=pages /app .\n"
 
 
 @click.command()
@@ -68,10 +68,10 @@ def _files(template: str, *, accounts: bool) -> dict[str, bytes]:
     unused_page = "src/"
     if template == "react":
         unused_page = "public/"
-        last_stage = files["Dockerfile"].replace(_COPY_SOURCES, _COPY_SOURCES + _COPY_PAGES)
-        files |= _read_template("react")
-        files["Dockerfile"] += last_stage
-        files["dockerignore"] += b"public\n"
+        react = _read_template("react")
+        react["Dockerfile"] += files["Dockerfile"].replace(_COPY_SOURCES, _COPY_BUILT)
+        react["dockerignore"] = files["dockerignore"] + react["dockerignore"]
+        files |= react
         files["src/style.css"] = files["public/style.css"]
         files[PACKAGE_FILE] = npm_package()
         manifest = files["package.json"]

@@ -277,7 +277,7 @@ def has_exited(process: psutil.Process) -> bool:
 
 @pytest.fixture
 def podman(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, ...]]:
-    """The command of a Podman with its own storage, where Debian stands in for Python's image."""
+    """The command of a Podman with its own storage."""
     require_containers()
     (tmp_path / "containers.conf").write_text(
         '[containers]\ncgroups = "disabled"\nnetns = "host"\ndefault_ulimits = []\n'
@@ -292,6 +292,13 @@ def podman(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
     script = 'umount -l /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup; exec podman "$@"'
     wrapper = ("unshare", "--mount", "sh", "-c", script, "podman")
     command = (*wrapper, f"--root={tmp_path}/storage", f"--runroot={state}")
+    yield command
+    run(*command, "rm", "--all", "--force")
+    shutil.rmtree(state)
+
+
+def import_debian(podman: tuple[str, ...], tmp_path: Path) -> None:
+    """Let Debian stand in for Python's image."""
     archive = tmp_path / "debian.tar"
     unused = ("var/cache", "var/lib/apt", "usr/share/doc", "usr/share/locale", "usr/bin/caddy")
     run(
@@ -302,15 +309,13 @@ def podman(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[st
     run("tar", "-rf", archive, "-C", tmp_path, "./usr/bin/python")
     variables = ("PATH=/usr/sbin:/usr/bin", "PIP_NO_INDEX=1", "PIP_FIND_LINKS=/mnt")
     changes = (f"--change=ENV {variable}" for variable in variables)
-    run(*command, "import", *changes, archive, "docker.io/library/python:3.11-slim")
-    yield command
-    run(*command, "rm", "--all", "--force")
-    shutil.rmtree(state)
+    run(*podman, "import", *changes, archive, "docker.io/library/python:3.11-slim")
 
 
 def test_the_generated_image_serves_everything_on_one_port_and_restores_its_backup(
     podman: tuple[str, ...], folder: Path, tmp_path: Path
 ) -> None:
+    import_debian(podman, tmp_path)
     wheels = shutil.copytree(wheelhouse(), tmp_path / "wheels")
     run(sys.executable, "-m", "pip", "download", "--dest", wheels, "dumb-init")
     shutil.move(next(wheels.glob("nuntwist-*.whl")), folder)
@@ -351,6 +356,43 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
             run(*shell, restore)
             assert ann.photo() == "sunrise"
             assert "paid" in ann.send("GET", "/v1/db/app/keys/event").text
+
+
+def test_the_settings_of_vite_reach_the_build_but_not_the_image(
+    podman: tuple[str, ...], tmp_path: Path
+) -> None:
+    folder = tmp_path / "notes"
+    run(*NUN_DB, "init", "--template=react", folder)
+    settings = {".env.production", ".postcssrc.json", ".browserslistrc"}
+    secrets = {".env", ".env.production.local", ".npmrc", "src/.npmrc", "nuntwist.env"}
+    for name in settings | secrets:
+        (folder / name).touch()
+    # This stand-in for npm records what the build can see.
+    npm = tmp_path / "bin/npm"
+    npm.parent.mkdir()
+    npm.write_text(
+        "#!/bin/sh\nmkdir -p public node_modules; (find -printf '%P '; env) > public/seen"
+    )
+    npm.chmod(0o755)
+    dockerfile = (folder / "Dockerfile").read_text().replace("# ARG", "ARG")
+    dockerfile = re.sub(r"FROM \S+", "FROM scratch", dockerfile).replace("RUN npm", "RUN /mnt/npm")
+    # The previous test covers the slow installation of the Python packages.
+    (folder / "Dockerfile").write_text(re.sub(r"RUN ls (.*\\\n)*.*\n", "", dockerfile))
+    variable = "VITE_SUPPORT_URL=/help"
+    options = ("--layers=false", f"--volume={npm.parent}:/mnt:ro", f"--build-arg={variable}")
+    # The programs of the host stand in for the base images.
+    programs = filter(os.path.exists, ("/usr", "/bin", "/lib", "/lib64"))
+    mounts = [f"--volume={path}:{path}:ro" for path in programs]
+    run(*podman, "build", *mounts, *options, "--tag=notes", folder)
+
+    script = "cat public/seen; echo IMAGE; find -printf '%P '"
+    output = run(*podman, "run", "--rm", *mounts, "--entrypoint=sh", "notes", "-c", script)
+    in_build, in_image = (set(part.split()) for part in output.split("IMAGE\n"))
+    assert in_build >= {variable, *settings}
+    assert not in_build & secrets
+    assert "functions.py" in in_image
+    assert not in_image & {"node_modules", *settings, *secrets}
+    assert "VITE_" not in run(*podman, "inspect", "notes")
 
 
 def test_a_port_in_use_is_reported_with_the_setting_that_changes_it(folder: Path) -> None:

@@ -149,6 +149,8 @@ def test_each_template_has_the_files_for_an_image(template: str, accounts: bool)
         assert backup in files[".gitignore"].splitlines()
     for step in (b"npm run build", b"COPY --from=pages"):
         assert files["Dockerfile"].count(step) == (template == "react")
+    # A second copy would put the settings of the build into a layer of the image.
+    assert files["Dockerfile"].count(b"COPY . .") == 1
 
 
 @pytest.mark.parametrize(
