@@ -117,7 +117,7 @@ SESSION_COOKIE_AGE = 90 * 24 * 3600
 SESSION_COOKIE_SECURE = CONFIG.origin.startswith("https:")
 CSRF_COOKIE_SECURE = SESSION_COOKIE_SECURE
 # Browsers accept a cookie with the __Host- prefix only from this exact host, so another subdomain
-# cannot set one. The module ``server`` lists the cookies that reach Django.
+# cannot set one. The module ``headers`` lists the cookies that reach Django.
 _prefix = "__Host-" if SESSION_COOKIE_SECURE else ""
 SESSION_COOKIE_NAME = f"{_prefix}session"
 GUEST_COOKIE_NAME = f"{_prefix}guest"

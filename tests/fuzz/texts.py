@@ -13,7 +13,7 @@ from waitress.adjustments import Adjustments
 from nuntwist.access.tokens import secrets
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.access.tokens.user_ids import escaped
-from nuntwist.accounts.server import MAX_HEADER_BYTES, ReducingParser
+from nuntwist.accounts.headers import MAX_HEADER_BYTES, ReducingParser
 from nuntwist.accounts.user_file import UserFile, UserFileError, read_users
 from nuntwist.base.addresses import (
     client_endpoint,

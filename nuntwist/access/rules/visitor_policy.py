@@ -120,6 +120,7 @@ class VisitorPolicy(Policy):
         :raise CommandError: if the result needs the key index, which is still being built.
         """
         rules = self.rules
+        # With ``since``, the caller checks for past bans itself; see ``ban_keys``.
         if rules.banned and self.since is None and self.banning():
             return None
         # Test the superuser conditions last. A watch is checked again whenever a key that was read
@@ -135,7 +136,7 @@ class VisitorPolicy(Policy):
 
     def banning(self) -> Condition | None:
         """Return the first condition of the setting ``banned`` that the visitor meets; None if the
-        visitor is not banned. Every entrance learns of a ban from this method.
+        visitor is not banned, or if the admin forces the request. No other code decides a ban.
 
         :raise CommandError: if the result needs the key index, which is still being built.
         """

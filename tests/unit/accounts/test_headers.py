@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from waitress.adjustments import Adjustments
 
-from nuntwist.accounts.server import ReducingParser, reduce_head
+from nuntwist.accounts.headers import ReducingParser, reduce_head
 from tests.support.accounts_server import CODE, LOGIN, Browser
 from tests.support.accounts_server import server as server  # a fixture
 
