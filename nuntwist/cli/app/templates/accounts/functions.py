@@ -51,8 +51,11 @@ def withdraw(context: Context, email: str) -> None:
 def delete_account(context: Context) -> None:
     """Remove the caller's keys. The accounts server calls this before it deletes the user."""
     readers = context.query("shared/*", where={"owner": context.user})
-    accepted = context.query(f"shared/{context.user}/*", limit=400)
-    for key in {*readers, *accepted}:
+    accepted = context.query(f"shared/{context.user}/*", limit=200)
+    # These hold the caller's address, and a page that is still open would accept them again.
+    email = context.claims.get("email", "")
+    received = context.query("invitations/*", where={"to": email}, limit=200)
+    for key in {*readers, *accepted, *received}:
         context.remove(key)
     context.remove_matching(f"invitations/{context.user}/*")
     context.remove_matching(f"notes/{context.user}/*")

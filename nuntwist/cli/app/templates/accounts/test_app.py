@@ -37,7 +37,9 @@ def test_a_deleted_account_leaves_nothing(nuntwist_app: TemporaryDatabase) -> No
     ann.add(f"notes/{ann.user}/", "milk")
     ann.call("invite", {"email": "ben@example.com"})
     ben.call("accept_invitations")
+    ben.call("invite", {"email": "ann@example.com"})
     ann.call("delete_account")
+    assert ben.count(f"invitations/{ben.user}/*") == 0
     assert ann.count(f"notes/{ann.user}/*") == 0
     assert ann.count(f"invitations/{ann.user}/*") == 0
     assert ben.count(f"shared/{ben.user}/*") == 0
