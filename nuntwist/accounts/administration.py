@@ -42,7 +42,11 @@ def find_account(name: str) -> tuple[str, User]:
 
 
 def describe_account(name: str) -> SignedInAccount:
-    """Return what a token would say about an account; see :func:`find_account`."""
+    """Return what a token would say about an account; see :func:`find_account`. The id of a
+    deleted account is accepted too, and has an empty address."""
+    account_id = database.storable(name).strip().removeprefix("account:")
+    if Identity.objects.filter(id=account_id, user=None).exists():
+        return SignedInAccount(account_id, email="", profile={})
     account_id, user = find_account(name)
     provider = SocialAccount.objects.filter(user=user).order_by("pk").first()
     profile = profile_of(provider.extra_data) if provider else {}

@@ -45,7 +45,8 @@ def user_claims(subject: str, account: SignedInAccount | None) -> dict[str, obje
     """Return the claims that describe a user, who is a guest if ``account`` is None."""
     if account is None:
         return {"sub": subject, "guest": True}
-    return {"sub": subject, "guest": False, **account.profile, "email": account.email}
+    address = {"email": account.email} if account.email else {}
+    return {"sub": subject, "guest": False, **account.profile, **address}
 
 
 def account_of(request: HttpRequest) -> SignedInAccount | None:

@@ -6,6 +6,8 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from dataclasses import replace
+from http import HTTPStatus
+from typing import Final
 from urllib.parse import quote, urlencode
 
 import click
@@ -17,6 +19,11 @@ from nuntwist.cli.classic_client import CommandRefused, RemoteNode
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.python_client import confirm, require_terminal, yes_option
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
+
+_OUTCOME_UNKNOWN: Final = (
+    "The account is not deleted, but delete_account may run if the node has received the call."
+)
+_REMEDY: Final = "and try again. To delete the account without that call, add --account-only."
 
 
 @click.command()
@@ -37,13 +44,15 @@ def delete(account: str, database: str, account_only: bool, yes: bool) -> None:
 
     ACCOUNT is an address or a user id. The application's function delete_account runs first, as
     that user, even if the user is banned. This needs a running node and the admin's credentials.
-    If the function fails, nothing changes.
+    If the function fails, nothing changes. For the id of a deleted account, it runs again.
     """
     if account_only:
         refuse_unused("with --account-only", "database", *OF_A_NODE)
     if not yes:
         require_terminal("Deleting an account")
-    with store.django_on(store.find_writable()):
+    node = _node()
+    location = store.find_writable()
+    with store.django_on(location):
         from django.core.exceptions import ValidationError
 
         from nuntwist.accounts import administration
@@ -54,33 +63,47 @@ def delete(account: str, database: str, account_only: bool, yes: bool) -> None:
         except ValidationError as error:
             raise CliError(printable(" ".join(error.messages))) from None
         user = f"account:{found.id}"
+        keys = f"the database {database} at {node.host}"
         if not yes:
-            data = "but keep its keys" if account_only else f"and its data in {database}"
-            confirm(f"Delete {user} ({found.email}) {data}?")
+            # Both places are named, because a leftover NUN_URL may point to another deployment.
+            data = "but keep its keys" if account_only else f"and its keys from {keys}"
+            confirm(f"Delete {user} ({found.email or 'deleted'}) from {location}, {data}?")
         if not account_only:
-            _call_function(database, user, user_claims(found.id, found))
-            say(printable(f"Ran the function delete_account as {user}."))
+            _call_function(node, database, user, user_claims(found.id, found))
+            say(printable(f"Ran the function delete_account in {keys}."))
         administration.delete_account(found.id)
+    if not found.email:
+        say(printable(f"The account of {user} had been deleted already."))
+        return
     say(printable(f"Deleted {user} ({found.email}), and ended its sessions."))
     say("Tokens that were already issued stay valid for up to five minutes, unless you ban the id.")
     _warn_of_return(found.email)
 
 
-def _call_function(database: str, user: str, claims: Mapping[str, object]) -> None:
+def _call_function(
+    node: RemoteNode, database: str, user: str, claims: Mapping[str, object]
+) -> None:
     """Call ``delete_account`` as a user, with the admin's authority; raise CliError if it fails."""
     visitor = {"user": user, "claims": claims, "force": True}
     query = urlencode({"visitor": json.encode(visitor)})
     path = f"/v1/db/{quote(database, safe='')}/call?{query}"
     try:
-        _node().post_json(path, {"name": "delete_account"})
+        node.post_json(path, {"name": "delete_account"})
+    except KeyboardInterrupt:
+        raise CliError(f"Interrupted. {_OUTCOME_UNKNOWN} Run the command again.") from None
     except CliError as error:
-        if isinstance(error, CommandRefused) and error.code == 401:
-            raise CliError("The login is refused: check NUN_USER and NUN_PWD.") from None
-        raise CliError(
-            f"The account is not deleted, because the call of delete_account in"
-            f" {printable(database)} has failed. {error} Correct that and try again, or add"
-            " --account-only to delete the account and keep its keys."
-        ) from None
+        raise CliError(_explain(error, database)) from None
+
+
+def _explain(error: CliError, database: str) -> str:
+    """Return what a failed call means for the account, and what the operator can do."""
+    status = error.code if isinstance(error, CommandRefused) else None
+    if status == HTTPStatus.UNAUTHORIZED:
+        return "The login is refused: check NUN_USER and NUN_PWD."
+    if status is None or status >= HTTPStatus.BAD_GATEWAY:
+        return f"{error} {_OUTCOME_UNKNOWN} Check the node and NUN_URL, {_REMEDY}"
+    call = f"the call of delete_account in {printable(database)}"
+    return f"Nothing has changed, because {call} has failed. {error} Correct that, {_REMEDY}"
 
 
 def _node() -> RemoteNode:

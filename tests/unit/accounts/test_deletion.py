@@ -29,7 +29,7 @@ claims = ["email", "name"]
 accounts.roles.staff = { claim = "email", has = "ann@a.test" }
 
 [keys."notes/{user}"]
-read = "{user} and signed-in and role staff"
+read = "{user} and signed-in"
 
 [keys."bans/{user}"]
 """
@@ -83,7 +83,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Site:
 @pytest.fixture
 def delete(run: Run, site: Site, monkeypatch: pytest.MonkeyPatch) -> Run:
     monkeypatch.setattr(store, "django_on", nullcontext)
-    monkeypatch.setattr(store, "find_writable", lambda: None)
+    monkeypatch.setattr(store, "find_writable", lambda: "/data")
     variables = {"ACCOUNTS_NODE": "http://node", "NUN_APP_DB": "d"}
     return partial(run, "accounts", "delete", NUN_USER=USER, NUN_PWD=PASSWORD, **variables)
 
@@ -109,9 +109,24 @@ def test_only_the_id_remains(server: Server, ann: Browser, delete: Run) -> None:
     assert delete(ANN, "--yes").status == 0
     models = "auth.User", "sessions.Session", "account.EmailAddress", "socialaccount.SocialAccount"
     assert [model for model in models if server.rows(model).exists()] == []
-    is_refused(delete(user, "--yes"), "No account has")
+    is_refused(delete(ANN, "--yes"), "No account has")
     assert ann.grant()["user"] != user
     assert ann.sign_in(ANN)["user"] != user
+
+
+def test_the_function_can_run_after_the_deletion(site: Site, ann: Browser, delete: Run) -> None:
+    user = ann.grant()["user"]
+    delete(ANN, "--yes", "--account-only")
+    assert "deleted already" in delete(user, "--yes").out
+    assert site.value("caller") == [user, [], {}]
+    is_refused(delete("account:unknown", "--yes"), "No account has")
+
+
+@pytest.mark.parametrize("error", [TimeoutError, KeyboardInterrupt])
+def test_an_unknown_outcome_is_reported(ann: Browser, delete: Run, error: type) -> None:
+    with mock.patch.object(HTTPConnection, "getresponse", side_effect=error):
+        is_refused(delete(ANN, "--yes"), "delete_account may run")
+    assert ann.grant()["email"] == ANN
 
 
 def test_a_pending_code_stops_working(delete: Run) -> None:
@@ -160,7 +175,9 @@ def test_a_mistake_deletes_nothing(
     is_refused(delete(ANN, "--yes", "--account-only", "--db", "d"), "--db cannot be used")
     is_refused(delete(ANN), "needs --yes")
     monkeypatch.setattr("sys.stdin", mock.Mock(readline=lambda: "n\n"))
-    assert f"({ANN}) and its data in d? [y/N] Nothing" in delete(ANN).err
+    assert (
+        f"({ANN}) from /data, and its keys from the database d at http://node?" in delete(ANN).err
+    )
     assert (ann.grant()["email"], site.value("caller")) == (ANN, None)
 
 
