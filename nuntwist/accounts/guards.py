@@ -144,6 +144,8 @@ WAITING = {
 PASSWORD_QUEUE = SlotQueue(MAX_QUEUED)
 # Passwords are hashed one at a time, so that they never take more than one core.
 WAITING["the hashing of passwords"] = Slots(for_each=1, total=1, queue=PASSWORD_QUEUE)
+# django-allauth makes three queries for each session, so a long list is as costly as a hash.
+WAITING["the listing of sessions"] = Slots(for_each=1, total=1, queue=PASSWORD_QUEUE)
 _sessions_in_use = Slots(for_each=1, total=THREADS)
 
 
@@ -246,7 +248,7 @@ def _duration(seconds: float) -> str:
 
 
 def waits_for(service: str, *, only: str | None = None) -> Callable[[View], View]:
-    """Return a decorator that makes requests take turns at an external service, or at hashing.
+    """Return a decorator for requests that take turns at an external service, or at slow work.
 
     :param service: a key of ``WAITING``.
     :param only: the only HTTP method for which the view calls the service; by default all methods.

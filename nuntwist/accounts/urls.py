@@ -2,13 +2,15 @@
 left out."""
 
 from allauth.account import views as account
+from allauth.usersessions.views import list_usersessions
 from django.conf import settings
 from django.urls import include, path
 from django.views.generic import RedirectView
 
-from nuntwist.accounts import codes, passwords, sign_in, views
+from nuntwist.accounts import codes, guards, passwords, sign_in, views
 
 _to_login = RedirectView.as_view(pattern_name="account_login")
+_list_sessions = guards.waits_for("the listing of sessions")(list_usersessions)
 _routes = [
     path("token", views.token),
     path("delete", views.delete),
@@ -24,7 +26,7 @@ _routes = [
         name="account_confirm_reauthentication_code",
     ),
     path("logout/", account.logout, name="account_logout"),
-    path("sessions/", include("allauth.usersessions.urls")),
+    path("sessions/", _list_sessions, name="usersessions_list"),
     *(route for provider in settings.CONFIG.clients for route in sign_in.routes_of(provider)),
     path("", _to_login),
     # django-allauth looks up these route names, so they must exist. All redirect to the login page.

@@ -270,6 +270,15 @@ def test_a_guess_blocks_only_its_own_session(
     assert "one form at a time. This limit is fixed" in caplog.text
 
 
+def test_sessions_are_listed_for_one_request_at_a_time(server: Server) -> None:
+    server.monkeypatch.setattr(limits, "QUEUE_SECONDS", 0)
+    ann = Browser("10.0.0.1")
+    ann.sign_in("ann@a.test")
+    with server.module("guards").WAITING["the listing of sessions"].hold("10.6.6.6"):
+        assert ann.get("/accounts/sessions/").status_code == 503
+    assert ann.get("/accounts/sessions/").status_code == 200
+
+
 def test_user_deletions_are_rate_limited_per_client() -> None:
     def delete() -> Any:
         guest = Browser("10.6.6.6")
