@@ -31,7 +31,6 @@ from django.conf import settings
 from django.contrib.auth.models import User
 from django.core import mail
 from django.core.exceptions import ValidationError
-from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import render
 from django.urls import reverse
@@ -56,7 +55,6 @@ _CODE_TEMPLATE = "account/email/login_code"
 _NOT_INVITED = (
     "It has no account, and ACCOUNTS_SIGN_UP is closed. Invite it with nun-db accounts import."
 )
-_CHANGED = "This account has just been changed or deleted. Sign in again."
 _logger = logging.getLogger(__name__)
 
 
@@ -202,18 +200,6 @@ def _print_line(line: str) -> None:
     print(f"{line}\n", end="", flush=True)
 
 
-@contextmanager
-def _refusing_deleted_user(request: HttpRequest, user: User) -> Iterator[None]:
-    """End the request with status 403 if a ``with`` block fails because its user was deleted."""
-    try:
-        yield
-    except DatabaseError as error:
-        if isinstance(error, database.UNAVAILABLE) or User.objects.filter(pk=user.pk).exists():
-            raise
-        request.session.flush()
-        guards.refuse(request, _CHANGED)
-
-
 class AccountAdapter(DefaultAccountAdapter):
     """The django-allauth adapter that sends or prints sign-in codes, and admits new users."""
 
@@ -231,7 +217,7 @@ class AccountAdapter(DefaultAccountAdapter):
         requested, or the code may come from a server with another setting.
         """
         if not User.objects.filter(pk=user.pk).exists():
-            guards.refuse(request, _CHANGED)
+            guards.refuse(request, guards.ACCOUNT_CHANGED)
         is_account = Identity.objects.filter(user=user).exists()
         if not is_account and not may_sign_up(user.email.lower()):
             with database.write_transaction():
@@ -239,16 +225,6 @@ class AccountAdapter(DefaultAccountAdapter):
             request.session.flush()
             guards.refuse(request, settings.CONFIG.sign_up.restriction)
         return super().pre_login(request, user, **options)
-
-    def login(self, request: HttpRequest, user: User) -> None:
-        """Sign a user in, unless the operator changes or deletes the account meanwhile."""
-        with _refusing_deleted_user(request, user):
-            super().login(request, user)
-
-    def post_login(self, request: HttpRequest, user: User, **options: object) -> object:
-        """Add the session to the user's list, under the same condition as ``login``."""
-        with _refusing_deleted_user(request, user):
-            return super().post_login(request, user, **options)
 
     def send_mail(self, template_prefix: str, email: str, context: dict[str, object]) -> None:
         """Send or print a code, or end the request with status 503."""
@@ -304,7 +280,7 @@ class AccountAdapter(DefaultAccountAdapter):
         """Store only the password, or end the request if the user was deleted meanwhile."""
         user.set_password(password)
         if not User.objects.filter(pk=user.pk).update(password=user.password):
-            guards.refuse(self.request, _CHANGED)
+            guards.refuse(self.request, guards.ACCOUNT_CHANGED)
 
     def is_safe_url(self, url: str) -> bool:
         """Whether it is safe to redirect to the parameter ``next``, which may not be a valid

@@ -23,6 +23,8 @@ from allauth.core.exceptions import ImmediateHttpResponse
 from django.conf import settings
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.contrib.sessions.middleware import SessionMiddleware
+from django.core.exceptions import ObjectDoesNotExist
+from django.db import DatabaseError, IntegrityError
 from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, JsonResponse, QueryDict
 from django.shortcuts import render
 
@@ -48,6 +50,7 @@ MAX_SCRIPT_FORM_BYTES = 1024
 MIN_TOKENS_A_MINUTE = 3000
 """Enough for a hall of 1,400 guests at one IP address who all open a page and then reload it."""
 JSON_PATHS = ("/accounts/token", "/accounts/delete")
+ACCOUNT_CHANGED = "This account has just been changed or deleted. Sign in again."
 _logger = logging.getLogger(__name__)
 _mails_a_day = settings.CONFIG.mails_a_day
 
@@ -368,7 +371,7 @@ def _hold_session(session_key: str) -> Iterator[bool]:
 
 class SessionOutageMiddleware(SessionMiddleware):
     """Django's session middleware, which responds with 503 while the database is unavailable.
-    Browsers keep their cookies."""
+    Browsers keep their cookies. A request whose account is deleted meanwhile gets 409."""
 
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
         """Return the response for an exception of a view; None if it has another cause."""
@@ -376,7 +379,12 @@ class SessionOutageMiddleware(SessionMiddleware):
         cause: BaseException | None = error
         while cause is not None and not isinstance(cause, database.UNAVAILABLE):
             cause = cause.__context__
-        return None if cause is None else _outage(request, cause)
+        if cause is not None:
+            return _outage(request, cause)
+        if not _is_about_deleted_row(error):
+            return None
+        _logger.warning("A request has lost a race for an account (%s).", type(error).__name__)
+        return refusal(request, ACCOUNT_CHANGED, 409)
 
     def process_response(self, request: HttpRequest, response: Any) -> Any:
         """Save the session, which may be the first write of the request."""
@@ -387,6 +395,13 @@ class SessionOutageMiddleware(SessionMiddleware):
             if outage is None:
                 raise
             return outage
+
+
+def _is_about_deleted_row(error: Exception) -> bool:
+    """Whether an error is what Django raises for a row that another process has deleted."""
+    # For an update that finds no row, Django raises the base class itself.
+    is_failed_update = type(error) is DatabaseError
+    return is_failed_update or isinstance(error, IntegrityError | ObjectDoesNotExist)
 
 
 def _outage(request: HttpRequest, error: Exception) -> HttpResponse:

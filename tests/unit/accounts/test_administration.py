@@ -10,8 +10,8 @@ from unittest import mock
 
 import pytest
 from django.contrib.auth import hashers
-from django.core.exceptions import ValidationError
-from django.db import IntegrityError, connection
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.db import DatabaseError, IntegrityError, ProgrammingError, connection
 
 from nuntwist.accounts.sign_up import SignUpPolicy
 from nuntwist.cli.accounts import store
@@ -123,18 +123,14 @@ def test_a_request_that_is_hashing_a_password_is_refused(
     assert with_password(NEW).status_code == 200
 
 
-@pytest.mark.parametrize("step", ["login", "post_login"])
-def test_a_sign_in_that_loses_its_user_is_refused(set_email: SetEmail, step: str) -> None:
-    def change_and_fail(*_: object, **__: object) -> None:
-        set_email(OLD, NEW)
-        # The fixture never commits, so SQLite would not check the foreign keys.
-        raise IntegrityError
-
-    with mock.patch(f"allauth.account.adapter.DefaultAccountAdapter.{step}", change_and_fail):
+@pytest.mark.parametrize("error", [IntegrityError, DatabaseError, ObjectDoesNotExist])
+def test_a_sign_in_that_loses_its_user_is_refused(error: type[Exception]) -> None:
+    with mock.patch("allauth.account.adapter.DefaultAccountAdapter.login") as login:
+        login.side_effect = error
         assert "has just been changed" in with_password(OLD).text
-        # The second change is refused, so this error has another cause.
-        with pytest.raises(IntegrityError):
-            Browser("10.0.0.2").sign_in(NEW)
+        login.side_effect = ProgrammingError
+        with pytest.raises(ProgrammingError):
+            with_password(OLD)
 
 
 def test_an_open_password_prompt_creates_no_account(server: Server, set_email: SetEmail) -> None:
