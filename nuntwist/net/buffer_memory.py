@@ -101,8 +101,10 @@ class InputMemory(BufferMemory):
     """The input that has not run yet.
 
     Small requests never wait, so a flood of them would at once refill any room that was made for a
-    large one. The small buffers of visitors therefore only borrow what they hold beyond a quarter
-    of the limit: large requests count it as room, and take it back as their bytes arrive.
+    large one. During congestion, the small buffers of visitors therefore keep only a quarter of the
+    limit: large requests count the excess as room, and take it as their bytes arrive.
+
+    :ivar is_congested: whether the queue of large requests has recently stood still.
     """
 
     def __init__(
@@ -112,11 +114,16 @@ class InputMemory(BufferMemory):
         self._large: set[IConnection] = set()
         self._small: dict[IConnection, int] = {}
         self._small_total = 0
+        self.is_congested = False
+
+    def set_congested(self, is_congested: bool) -> None:
+        """Begin or end a time in which small buffers give way to large requests."""
+        self.is_congested = is_congested
 
     @property
     def kept_by_small(self) -> int:
         """The bytes of small buffers that do not give way to large requests."""
-        return min(self._small_total, self.limit // 4)
+        return min(self._small_total, self.limit // 4) if self.is_congested else self._small_total
 
     @property
     def room_for_large(self) -> int:

@@ -8,12 +8,13 @@ reading some large requests, and TCP makes their clients wait. Small requests ne
   This is Dijkstra's banker's algorithm for one resource.
 - A request that is being read also *reserves* its missing bytes against requests that have not been
   admitted. It keeps only as much as its speed justifies, so a trickling client reserves little.
-- The address whose large requests have used the least memory recently is admitted first. So a
-  client that was ended gains nothing by reconnecting.
+- The address that has used the least memory recently is admitted first. So a client
+  that was ended gains nothing by reconnecting.
 
-While requests wait, the node makes room for one of them each second, by ending stalled requests and
-the slow ones of addresses that have used far more. Later it ends any request of an address that is
-far above its share.
+While requests wait, the node ends stalled ones, and later those of an address that is far above its
+share. A burst needs no more than that, because its queue keeps moving. If the queue stands still,
+the memory is *congested*. Then small buffers, a long queue, and the slow or numerous requests of
+other addresses give way too.
 """
 
 from __future__ import annotations
@@ -44,6 +45,10 @@ SLOW_DIVISOR: Final = 16
 within ``STALL_SECONDS``. For 1 MiB, that is a line of under 64 kbit/s."""
 AVERAGE_SAMPLES: Final = 60
 """The span of the moving average of an address's memory, in periods of ``MAKE_ROOM_SECONDS``."""
+STANDSTILL_SECONDS: Final = 4.0
+"""Congestion begins when the head of the queue has not been admitted for this long."""
+CONGESTION_SECONDS: Final = 30.0
+"""How long congestion lasts, so that the next chunks of an upload need not wait for it again."""
 FAIR_SHARE_SECONDS: Final = 15.0
 """How long a request waits before an address that is far above its share has to make room."""
 MAX_WAIT_SECONDS: Final = 300.0
@@ -110,6 +115,8 @@ class LargeRequests:
         self._reserved = 0
         self._average_usage = Counter[str]()
         self._make_room_at = 0.0
+        self._queue_moved_at = 0.0
+        self._congested_until = 0.0
         self._checks = ConnectionTimeout(CHECK_SECONDS, clock, lambda _: self._check())
 
     def track(self, connection: IRequestReader, received: int, announced: int, limit: int) -> None:
@@ -121,7 +128,8 @@ class LargeRequests:
         if announced <= LARGE_BYTES or received < PROGRESS_BYTES:
             return
         # A request of unknown length must not wait until nearly all the memory is free.
-        plausible = max(announced + LARGE_BYTES, self._memory.limit // 3)
+        share = self._memory.limit // (3 if self._memory.is_congested else 2)
+        plausible = max(announced + LARGE_BYTES, share)
         missing = max(0, min(limit, plausible, self._memory.limit) - received)
         request = self._reading.get(connection) or self._waiting.get(connection)
         is_new = request is None
@@ -201,21 +209,26 @@ class LargeRequests:
 
     def _wait(self, request: _LargeRequest) -> None:
         self._remove(request.connection)
+        if not self._waiting:
+            self._queue_moved_at = self._seconds()
         self._waiting[request.connection] = request
         request.since = self._seconds()
         request.connection.wait_for_memory(True)
+        self._trim_queue()
+
+    def _trim_queue(self) -> None:
         while self._is_queue_full():
             counts = Counter(waiting.address for waiting in self._waiting.values())
             newest_first = reversed(self._waiting.values())
             self._refuse(max(newest_first, key=lambda waiting: counts[waiting.address]))
 
     def _is_queue_full(self) -> bool:
-        """Whether too many requests wait, or their first bytes leave less than half of the memory
-        for reading any of them."""
+        """Whether too many requests wait. During congestion, their first bytes must also leave half
+        of the memory for reading any of them."""
         waiting = self._waiting.values()
         held = sum(request.received for request in waiting if not request.is_half_read)
         is_too_large = held + self._memory.kept_by_small > self._memory.limit // 2
-        return is_too_large or len(waiting) > MAX_WAITING
+        return (is_too_large and self._memory.is_congested) or len(waiting) > MAX_WAITING
 
     def _refuse(self, request: _LargeRequest, event: str = "requests_refused") -> None:
         connection = request.connection
@@ -232,13 +245,17 @@ class LargeRequests:
                 self._reserve(request, int(speed * RESERVED_SECONDS))
                 request.measured = request.received
                 request.measured_at = now
+        if self._waiting and now - self._queue_moved_at >= STANDSTILL_SECONDS:
+            self._congested_until = now + CONGESTION_SECONDS
+        self._memory.set_congested(now < self._congested_until)
         if now >= self._make_room_at:
             self._make_room_at = now + MAKE_ROOM_SECONDS
             self._update_average_usage()
+            self._trim_queue()
             if self._waiting:
                 self._make_room()
         self._admit_waiting()
-        if self._reading or self._waiting:
+        if self._reading or self._waiting or self._memory.is_congested:
             self._checks.start(self)
         else:
             self._average_usage.clear()
@@ -252,11 +269,16 @@ class LargeRequests:
         return usage
 
     def _update_average_usage(self) -> None:
-        usage = self._admitted_usage()
-        # Waiting counts, so that a newcomer goes before addresses that keep the queue full. It
-        # counts only once, or a crowd at one address would always come last.
-        for address in {request.address for request in self._waiting.values()}:
-            usage[address] += SMALL_BYTES
+        usage = self._usage_by_address()
+        if self._memory.is_congested:
+            # Waiting counts, so that a newcomer goes before addresses that keep the queue full.
+            for address in {request.address for request in self._waiting.values()}:
+                usage[address] += SMALL_BYTES
+        else:
+            # Waiting is free, so that a queue that moves keeps the order of arrival.
+            for request in self._waiting.values():
+                if not request.is_half_read:
+                    usage[request.address] -= self._memory.size_of(request.connection)
         averages = self._average_usage
         for address in {*usage, *averages}:
             averages[address] += (usage[address] - averages[address]) // AVERAGE_SAMPLES
@@ -291,6 +313,8 @@ class LargeRequests:
         for request in self._in_fair_order():
             has_priority = request.address not in served and not is_overtaking
             if request.missing <= room and self._fits(request, has_priority=has_priority):
+                if not is_overtaking:
+                    self._queue_moved_at = self._seconds()
                 served.add(request.address)
                 self._remove(request.connection)
                 self._begin_reading(request)
@@ -301,7 +325,7 @@ class LargeRequests:
     def _make_room(self) -> None:
         now = self._seconds()
         waiting = self._in_fair_order()
-        self._end_slow_requests(waiting[0])
+        self._end_blocking_requests(waiting[0])
         for request in waiting:
             if now - request.since >= FAIR_SHARE_SECONDS:
                 self._enforce_fair_share(request)
@@ -311,20 +335,26 @@ class LargeRequests:
             if now - request.since >= MAX_WAIT_SECONDS:
                 self._refuse(request)
 
-    def _end_slow_requests(self, waiting: _LargeRequest) -> None:
-        """End stalled requests, and slow ones of addresses that have used far more, until a waiting
-        request fits. If all were ended, their clients could fill the memory with new ones, which
-        would be safe for ``STALL_SECONDS``."""
+    def _end_blocking_requests(self, waiting: _LargeRequest) -> None:
+        """End stalled requests until a waiting one fits. During congestion, also end the slow or
+        numerous ones of addresses that have used far more. If all were ended, their clients could
+        fill the memory with new ones, which would be safe for ``STALL_SECONDS``."""
         deadline = self._seconds() - STALL_SECONDS
         usage = self._admitted_usage() + self._average_usage
         has_priority = all(other.address != waiting.address for other in self._reading.values())
-        for request in tuple(self._reading.values()):
+        requests = (*self._reading.values(), *self._waiting.values())
+        counts = Counter(request.address for request in requests)
+        for request in reversed(tuple(self._reading.values())):
             if self._fits(waiting, has_priority=has_priority):
                 return
             is_stalled = request.since <= deadline
             is_slow = request.paced_at <= deadline
             has_used_more = is_far_above_share(usage[request.address], usage[waiting.address])
-            gives_way = request.may_wait and (is_stalled or (is_slow and has_used_more))
+            has_many = is_far_above_share(counts[request.address], counts[waiting.address])
+            causes_congestion = (
+                self._memory.is_congested and has_used_more and (is_slow or has_many)
+            )
+            gives_way = request.may_wait and (is_stalled or causes_congestion)
             if gives_way and not has_unread_input(request.connection.transport):
                 self._refuse(request, "unfinished_closed")
 

@@ -354,5 +354,5 @@ def test_slow_writers_behind_a_proxy_displace_only_their_own_address() -> None:
         clients.append(Connection(node, node.site))
         clients[-1].protocol.dataReceived(head % address + bytes(size))
         node.settle()
-    assert node.node.counters.requests_refused
-    assert not clients[0].closed
+    assert node.node.counters.unfinished_closed
+    assert not clients[0].transport.aborted

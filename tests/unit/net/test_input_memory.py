@@ -11,7 +11,6 @@ from twisted.internet.address import IPv4Address
 
 from nuntwist.net.buffer_memory import COUNTED_BYTES, BufferMemory
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.net.large_requests import NO_ROOM
 from nuntwist.protocol.framing import MAX_PARTS, LineFramer
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport, client_frame
 
@@ -114,10 +113,9 @@ def test_clients_with_incomplete_commands_are_closed_and_others_are_served(kind:
             protocol.dataReceived(  # type: ignore[attr-defined]
                 beginning(kind, 10_000) if piece == 0 else b"x" * 10_000
             )
-    closed = [transport.aborted or NO_ROOM in transport.value() for _, transport in there]
+    closed = [transport.aborted for _, transport in there]
     assert 10 <= sum(closed) < 20
-    counters = limited.node.node.counters
-    assert counters.unfinished_closed + counters.requests_refused == sum(closed)
+    assert limited.node.node.counters.unfinished_closed == sum(closed)
     assert limited.unfinished.total <= 1_000_000
     assert limited.node.tcp().ask("ping") == "pong\nok \n"
 
@@ -168,8 +166,7 @@ def test_http_bodies_count_towards_the_input_memory_limit(head: bytes) -> None:
     clients = [Connection(node, node.site) for _ in range(4)]
     for size, client in enumerate(clients, 2):
         client.deliver(b"POST / HTTP/1.1\r\nHost: x\r\n" + head + b"x" * size * COUNTED_BYTES)
-    assert not any(client.closed for client in clients[:2])
-    assert clients[-1].closed
+    assert [client.closed for client in clients] == [False, False, False, True]
     assert node.policy.input_memory.total <= 10 * COUNTED_BYTES
     for client in clients:
         client.close()

@@ -12,7 +12,13 @@ from twisted.internet.protocol import connectionDone
 
 from nuntwist.net import large_requests
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.net.large_requests import FAIR_SHARE_SECONDS, LARGE_BYTES, NO_ROOM
+from nuntwist.net.large_requests import (
+    CONGESTION_SECONDS,
+    FAIR_SHARE_SECONDS,
+    LARGE_BYTES,
+    NO_ROOM,
+    STANDSTILL_SECONDS,
+)
 from nuntwist.sessions.eviction import STALL_SECONDS
 from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport, client_frame
 
@@ -182,24 +188,46 @@ def attack(
 
 
 @pytest.mark.parametrize(("kind", "addresses"), [("http", 1), ("http", 30), ("tcp", 30)])
-def test_a_flood_of_small_requests_does_not_delay_a_large_one(
+def test_a_flood_of_small_requests_delays_only_the_first_large_one(
     node: MemoryNode, kind: str, addresses: int
 ) -> None:
     trickling = Sender(node, speed=1_600, host="10.7.7.7")
     hostile = attack(node, addresses, count=75, size=61_000, burst=60_000, speed=0)
     run(node, [trickling, *hostile], 1)
-    newcomer = Sender(node, kind, speed=250_000)
-    run(node, [trickling, *hostile, newcomer], 4.5)
-    assert newcomer.is_served
+    for delay in (STANDSTILL_SECONDS + 1, 0):
+        newcomer = Sender(node, kind, speed=250_000)
+        run(node, [trickling, *hostile, newcomer], delay + 4.5)
+        assert newcomer.is_served
+    run(node, [], CONGESTION_SECONDS)
+    assert not node.policy.input_memory.is_congested
+
+
+def test_a_burst_of_small_requests_does_not_give_way(node: MemoryNode) -> None:
+    crowd = [Sender(node, speed=4_000, size=60_000) for _ in range(56)]
+    for sender in crowd:
+        sender.send(40_000)
+    uploads = [Sender(node, speed=250_000, host=f"10.0.1.{number}") for number in range(3)]
+    run(node, [*crowd, *uploads], 12)
+    assert all(sender.is_served for sender in [*crowd, *uploads])
+
+
+def test_a_phone_on_a_bad_line_outlasts_a_fast_crowd(node: MemoryNode) -> None:
+    phone = Sender(node, speed=2_000, size=450_000)
+    run(node, [phone], 150)
+    hosts = [f"10.0.1.{number}" for number in range(40)]
+    crowd = [Sender(node, speed=250_000, host=host, size=500_000) for host in hosts]
+    run(node, [phone, *crowd], 75)
+    assert all(sender.is_served for sender in [phone, *crowd])
 
 
 @pytest.mark.parametrize(
-    ("size", "burst", "speed"), [(100_000, 99_000, 0), (400_000, 300_000, 1_600)]
+    ("size", "burst", "speed"),
+    [(100_000, 99_000, 0), (400_000, 300_000, 1_600), (300_000, 0, 4_000)],
 )
 def test_the_chunks_of_an_upload_pass_30_addresses_that_fill_the_queue(
     node: MemoryNode, size: int, burst: int, speed: int
 ) -> None:
-    hostile = attack(node, addresses=30, count=60, size=size, burst=burst, speed=speed)
+    hostile = attack(node, addresses=30, count=90, size=size, burst=burst, speed=speed)
     run(node, hostile, 12)
     deadline = node.clock.seconds() + 30
     for _ in range(3):
@@ -221,16 +249,19 @@ def test_a_class_on_a_slow_line_loses_no_request(node: MemoryNode, flood: int) -
     assert all(sender.is_served for sender in [*pupils, neighbour])
 
 
-def test_the_first_bytes_of_waiting_requests_get_half_of_the_memory(node: MemoryNode) -> None:
+def test_the_first_bytes_of_waiting_requests_get_half_of_congested_memory(node: MemoryNode) -> None:
     crowd = [Sender(node, "tcp") for _ in range(50)]
     for sender in crowd:
         sender.send(60_000)
+    assert not any(sender.is_refused for sender in crowd)
+    run(node, [], STANDSTILL_SECONDS + 1.5)
     waiting = [sender for sender in crowd[3:] if not sender.is_refused]
     assert len(waiting) == LIMIT // 2 // 70_000
 
 
 def test_the_small_requests_of_the_admin_do_not_give_way(node: MemoryNode) -> None:
     memory = node.policy.input_memory
+    memory.set_congested(True)
     for _ in range(12):
         client = node.tcp()
         client.ask("auth nun nun-pwd")
@@ -306,5 +337,16 @@ def test_a_waiting_request_causes_one_scan_of_the_connections_a_second(
     fill_with_commands(node)
     scan = Mock(wraps=node.policy.input_memory.usage_by_address)
     monkeypatch.setattr(node.policy.input_memory, "usage_by_address", scan)
-    run(node, [Sender(node, host="192.168.1.1")], FAIR_SHARE_SECONDS + 5)
+    run(node, [Sender(node, host="192.168.1.1")], 5)
     assert scan.call_count == 5
+
+
+def test_a_queue_that_moves_keeps_the_order_of_arrival(node: MemoryNode) -> None:
+    senders: list[Sender] = []
+    for number in range(40):
+        senders.append(Sender(node, speed=200_000, size=600_000, host=f"10.0.1.{number}"))
+        run(node, senders, STEP)
+    while not all(served := [sender.is_served for sender in senders]):
+        assert served == sorted(served, reverse=True)
+        assert not any(sender.is_refused for sender in senders)
+        run(node, senders, 1)
