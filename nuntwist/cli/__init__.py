@@ -43,6 +43,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from nuntwist import __version__
+from nuntwist.base.addresses import hide_credentials
 from nuntwist.cli import usage
 from nuntwist.cli.output import complain, flush, shown
 from nuntwist.errors import NodeError, require_unix
@@ -196,7 +197,6 @@ def nun_db(
 
     To begin, run "nun-db init my-app", and then "nun-db dev my-app".
     """
-    from nuntwist.base.addresses import hide_credentials
     from nuntwist.cli.classic_client import STEP_SECONDS, RemoteNode
 
     if context.get_parameter_source("host") is click.core.ParameterSource.DEFAULT:

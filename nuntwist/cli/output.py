@@ -14,6 +14,7 @@ from typing import Any
 
 import click
 
+from nuntwist.base.addresses import hide_credentials
 from nuntwist.errors import NodeError
 
 
@@ -136,5 +137,8 @@ def size(number: int) -> str:
 
 
 def shown(text: str) -> str:
-    """Return a name with its unprintable characters replaced by "?"."""
+    """Return a name with its unprintable characters replaced by "?", and without the password of a
+    URL that was given in place of a file."""
+    if "://" in text:
+        text = hide_credentials(text)
     return "".join(c if c.isprintable() else "?" for c in text) or "''"

@@ -75,6 +75,11 @@ def test_a_command_refuses_credentials(
         assert_hidden(result)
 
 
+def test_a_url_in_place_of_a_file_is_shown_without_its_password(run: Run) -> None:
+    for url in urls("https"):
+        assert "https://***@host cannot be read" in run("restore", url).err
+
+
 def test_a_backup_refuses_credentials_in_the_url_of_s3(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
