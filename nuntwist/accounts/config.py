@@ -5,6 +5,7 @@ This module does not import Django. docs/reference/accounts.md lists the variabl
 
 from __future__ import annotations
 
+import math
 import os
 import re
 import secrets
@@ -59,6 +60,7 @@ VARIABLES = (
     "ACCOUNTS_POSTGRES_URL",
     "ACCOUNTS_SENDER",
     "ACCOUNTS_SIGN_UP",
+    "ACCOUNTS_TOKEN_SECONDS",
 )
 
 
@@ -109,6 +111,7 @@ class Config:
     mails_a_day: int
     passwords: bool
     sign_up: SignUpPolicy
+    token_seconds: int
 
     @property
     def is_development(self) -> bool:
@@ -156,6 +159,7 @@ def read(environ: Mapping[str, str]) -> Config:
         mails_a_day=_count(given, "ACCOUNTS_MAILS_A_DAY", 2000, least=20),
         passwords=_is_on(given, "ACCOUNTS_PASSWORDS"),
         sign_up=sign_up_policy(environ),
+        token_seconds=_count(given, "ACCOUNTS_TOKEN_SECONDS", 300, least=30, most=3600),
     )
 
 
@@ -334,8 +338,11 @@ def _is_on(given: Mapping[str, str], name: str) -> bool:
     return text == "on"
 
 
-def _count(given: Mapping[str, str], name: str, default: int, *, least: int) -> int:
+def _count(
+    given: Mapping[str, str], name: str, default: int, *, least: int, most: float = math.inf
+) -> int:
     text = given.get(name, str(default))
-    if not text.isdecimal() or int(text) < least:
-        raise AccountsStartError(f"{name} must be a whole number of at least {least}.")
+    if not text.isdecimal() or not least <= float(text) <= most:
+        bounds = f"of at least {least}" if most == math.inf else f"from {least} to {most}"
+        raise AccountsStartError(f"{name} must be a whole number {bounds}.")
     return int(text)

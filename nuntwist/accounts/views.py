@@ -21,7 +21,6 @@ from nuntwist.accounts.proxies import PROXY_ADVICE
 
 PROVIDER = "account"
 """The provider name of the accounts server in the rules, which is the prefix of its users' ids."""
-TOKEN_SECONDS = 300
 _KEY = Ed25519PrivateKey.from_private_bytes(salted_hmac("key", "", algorithm="sha256").digest())
 _KEY_ID = _KEY.public_key().public_bytes_raw()[:8].hex()
 _logger = logging.getLogger(__name__)
@@ -54,10 +53,12 @@ def _for_own_pages(view: View) -> View:
 def _grant(subject: str, account: SignedInAccount | None = None) -> dict[str, object]:
     """Sign a token for a user, and return it with the user's details as the body of a token
     response. The user is a guest if ``account`` is None."""
+    now = int(time.time())
     claims = {
         "iss": f"{settings.CONFIG.origin}/accounts",
         "aud": settings.CONFIG.database,
-        "exp": int(time.time()) + TOKEN_SECONDS,
+        "iat": now,
+        "exp": now + settings.CONFIG.token_seconds,
         **user_claims(subject, account),
     }
     return {
@@ -67,7 +68,7 @@ def _grant(subject: str, account: SignedInAccount | None = None) -> dict[str, ob
         "email": claims.get("email"),
         "name": claims.get("name"),
         "picture": claims.get("picture"),
-        "expires_in": TOKEN_SECONDS,
+        "expires_in": settings.CONFIG.token_seconds,
     }
 
 

@@ -30,4 +30,5 @@ def set_email(account: str, email: str) -> None:
             raise CliError(printable(" ".join(error.messages))) from None
     say(printable(f"Changed the address of account:{account_id} from {old_email} to {new_email}."))
     say("Its sessions, pending codes, password and providers are removed.")
-    say("Tokens that were already issued stay valid for up to five minutes.")
+    lifetime = store.token_lifetime()
+    say(f"Tokens that were already issued stay valid for up to {lifetime}.")

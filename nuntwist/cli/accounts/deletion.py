@@ -76,7 +76,8 @@ def delete(account: str, database: str, account_only: bool, yes: bool) -> None:
         say(printable(f"The account of {user} had been deleted already."))
         return
     say(printable(f"Deleted {user} ({found.email}), and ended its sessions."))
-    say("Tokens that were already issued stay valid for up to five minutes, unless you ban the id.")
+    lifetime = store.token_lifetime()
+    say(f"Tokens that were already issued stay valid for up to {lifetime}, unless you ban the id.")
     _warn_of_return(found.email)
 
 

@@ -112,3 +112,12 @@ def django_on(store: Path | PostgresLocation, backup_file: Path | None = None) -
     finally:
         connections.close_all()
         database.close_pool()
+
+
+def token_lifetime() -> str:
+    """Return how long the server's tokens last, for a message."""
+    seconds = os.environ.get("ACCOUNTS_TOKEN_SECONDS", "")
+    if seconds.isdecimal():
+        return f"{seconds} seconds"
+    # The server may read the setting from a file that this command does not know.
+    return "five minutes (or ACCOUNTS_TOKEN_SECONDS)"

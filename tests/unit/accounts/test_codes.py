@@ -30,6 +30,13 @@ def sent(ip_address: str, emails: list[str]) -> int:
     return len(mail.outbox) - before
 
 
+def test_a_token_has_the_configured_lifetime(server: Server) -> None:
+    assert Browser("10.0.0.1").grant()["expires_in"] == 300
+    server.configure(token_seconds=3600)
+    grant = Browser("10.0.0.1").grant()
+    assert grant["expires_in"] == claims(grant)["exp"] - claims(grant)["iat"] == 3600
+
+
 def test_only_the_token_of_an_account_has_an_address() -> None:
     ann = Browser("10.0.0.1")
     guest = ann.grant()

@@ -29,6 +29,9 @@ VALID = {"ACCOUNTS_ORIGIN": "https://a.test/", "ACCOUNTS_DATA": "data", "ACCOUNT
         ("ACCOUNTS_POSTGRES_URL", "postgresql://user:hidden@host/beside-a-directory"),
         ("ACCOUNTS_GUESTS_AN_HOUR", "many"),
         ("ACCOUNTS_MAILS_A_DAY", "19"),
+        ("ACCOUNTS_TOKEN_SECONDS", "29"),
+        ("ACCOUNTS_TOKEN_SECONDS", "3601"),
+        ("ACCOUNTS_TOKEN_SECONDS", "1h"),
     ],
 )
 def test_a_bad_variable_is_named(name: str, value: str) -> None:
