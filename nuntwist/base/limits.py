@@ -241,8 +241,8 @@ class Limits:
     :ivar snapshot_commit: seconds that a snapshot waits for the replica set to commit the log
         entries in it; then it is abandoned.
     :ivar failed_logins: failures after which the logins of an address are delayed; 0 for never.
-    :ivar token_warning: seconds before a signed token expires at which the client is warned, or
-        half of the token's remaining lifetime if that is shorter.
+    :ivar token_warning: seconds before a signed token expires at which a classic client is warned,
+        or half of the token's remaining lifetime if that is shorter.
     :ivar presence_grace: seconds that ephemeral keys stay after their connection was lost.
     :ivar keys_at_once: keys that are listed or sorted in one step; more are processed in slices.
     :ivar forwards: pending commands of one session that a secondary has sent to the primary;

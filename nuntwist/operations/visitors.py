@@ -19,7 +19,7 @@ from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.access.tokens import user_ids
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.access.tokens.openid import is_guest, roles_of
-from nuntwist.access.tokens.verifier import without_unverified
+from nuntwist.access.tokens.verifier import issue_time, without_unverified
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.pipeline.revocation import Access
@@ -135,7 +135,7 @@ class Visitors:
             claims=listed_claims(rules, claims),
             is_guest=is_guest(user, claims, rules.providers),
         )
-        self.access.select(session, database, principal)
+        self.access.select(session, database, principal, issue_time(claims))
 
     def impersonate(self, session: Session, database: StoredDatabase, visitor: Visitor) -> None:
         """Log in as any visitor. The caller must have checked the admin's credentials.

@@ -22,6 +22,7 @@ do. That clock may jump, so it is checked at least once a minute.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache, partial
 from itertools import filterfalse
@@ -62,6 +63,27 @@ from nuntwist.sessions.watch_set import ReadScope
 CHECK_SECONDS: Final = 60.0
 _OF_RULES: Final = (RULES_KEY, HAD_RULES_KEY)
 OTHER_USER: Final = Error(ErrorKind.UNAUTHORIZED, b"a session belongs to its user: connect again")
+LEAST_RENEWAL_SECONDS: Final = 80.0
+"""With this time for its renewal, a session outlasts a minute's outage of the token's issuer."""
+RENEWAL_SPREAD_SECONDS: Final = 30.0
+"""The renewals of a crowd that came together are spread over at least this time."""
+OVERDUE_WARNING_SECONDS: Final = 1.0
+"""A warning that is already due at the login waits this long, so that the watches begin first."""
+
+
+def renewal_seconds(lifetime: float, jitter: float) -> float:
+    """Return how long before its token expires a JSON session is asked to renew it.
+
+    That is never in the first half of the lifetime, during which accounts.js reuses a token.
+
+    :param lifetime: of the token, in seconds.
+    :param jitter: a random number from 0 to 1.
+    """
+    least = max(LEAST_RENEWAL_SECONDS, 0.1 * lifetime)
+    most = max(LEAST_RENEWAL_SECONDS + RENEWAL_SPREAD_SECONDS, 0.25 * lifetime)
+    least = min(least, 0.4 * lifetime)
+    most = min(most, 0.5 * lifetime)
+    return least + jitter * (most - least)
 
 
 @dataclass(eq=False)
@@ -77,6 +99,7 @@ class Access:
     _limits: Limits
     _counters: Counters
     clock: IClock
+    _random_bytes: Callable[[int], bytes]
 
     _logger = Logger()
 
@@ -84,9 +107,16 @@ class Access:
         for prefix in (PERMISSION_PREFIX, USER_PREFIX, SIGNED_OUT_PREFIX, *_OF_RULES):
             self._feed.of_keys.append((prefix, self._apply_change))
 
-    def select(self, session: Session, database: StoredDatabase, principal: Principal) -> None:
+    def select(
+        self,
+        session: Session,
+        database: StoredDatabase,
+        principal: Principal,
+        issued: float | None = None,
+    ) -> None:
         """Select a database for a session that has authenticated; an admin stays an admin.
 
+        :param issued: when its signed token was issued, in seconds since 1970, if that is known.
         :raise CommandError: if a session that is logged in tries to change its user or its
             database, and is or would become a visitor. The session is then closed.
         """
@@ -111,7 +141,9 @@ class Access:
         )
         session.identity.drop_token(database)
         if principal.expires is not None:
-            self._set_token(session, database, principal.expires)
+            # After a renewal only the remaining time counts. Otherwise a client that sends an old
+            # token again would be warned again at once, in a loop.
+            self._set_token(session, database, principal.expires, None if was_signed else issued)
         if session.speaks_json:
             self._update_read_scope(session)
             # End all watches if the login has changed the session's roles or made it a visitor,
@@ -316,14 +348,26 @@ class Access:
 
     # -- signed tokens -----------------------------------------------------------------------
 
-    def _set_token(self, session: Session, database: StoredDatabase, expires: float) -> None:
+    def _set_token(
+        self, session: Session, database: StoredDatabase, expires: float, issued: float | None
+    ) -> None:
         """Schedule the expiry of a session's signed token, and the warning before it."""
         signed = SignedToken(expires)
         session.identity.add_token(database, signed)
         if session.encoding is not MARKED:
-            left = expires - self.clock.wall()
-            signed.warn_at = expires - min(self._limits.token_warning, left / 2.0)
+            signed.warn_at = self._warning_time(session, expires, issued)
         self._wait(session, database, signed)
+
+    def _warning_time(self, session: Session, expires: float, issued: float | None) -> float:
+        """Return when to send ``token-expiring``. All times are seconds since 1970."""
+        now = self.clock.wall()
+        left = expires - now
+        if not session.speaks_json:
+            return expires - min(self._limits.token_warning, left / 2.0)
+        lifetime = left if issued is None else max(left, expires - issued)
+        jitter = int.from_bytes(self._random_bytes(2)) / 0xFFFF
+        earliest = now + min(OVERDUE_WARNING_SECONDS, left / 2.0)
+        return max(earliest, expires - renewal_seconds(lifetime, jitter))
 
     def _wait(self, session: Session, database: StoredDatabase, signed: SignedToken) -> None:
         until = signed.expires if signed.warn_at is None else signed.warn_at

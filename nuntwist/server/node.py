@@ -287,6 +287,7 @@ class Node:
             self.limits,
             self.counters,
             self.clock,
+            self.secrets.random_bytes,
         )
         self.login_throttle = LoginThrottle(self.limits.failed_logins, self.clock)
 

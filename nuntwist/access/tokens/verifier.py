@@ -160,6 +160,15 @@ def checked_expiry(claims: Mapping[str, Any], now: float) -> float:
     return expires
 
 
+def issue_time(claims: Mapping[str, Any]) -> float | None:
+    """Return when a token was issued, in seconds since 1970; None without a valid ``iat``."""
+    try:
+        return _time(claims, "iat")
+    except CommandError:
+        # The claim only times the renewal, so it is no reason to refuse a token.
+        return None
+
+
 def as_list(claim: object) -> list[object]:
     """Normalise a claim that may be a single value or a list to a list."""
     return claim if isinstance(claim, list) else [claim]
