@@ -43,6 +43,7 @@ from nuntwist.client.health import (
     CancellableCall,
     HealthCheck,
     HealthHost,
+    OutageWatchdog,
     ResponseWatchdog,
 )
 from nuntwist.client.presence import EphemeralKeys
@@ -70,6 +71,7 @@ MISSING_SECONDS: Final = 5.0
 not exist."""
 CLOSE_SECONDS: Final = 1.0
 """How long the client waits for the node to complete the WebSocket closing handshake."""
+NO_ENGINE: Final = "it cannot reach its engine (PostgreSQL or NATS)"
 _SCHEMES: Final = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
 _DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
 _logger = logging.getLogger("nuntwist.client")
@@ -271,7 +273,7 @@ class ReconnectingSession:
         self.problem = ""
         self.requests = Requests(self._send, host.seconds)
         self.presence = EphemeralKeys(self.requests, host.seconds)
-        self.state = SubscriptionState(self.requests, self.lost, self._set_online)
+        self.state = SubscriptionState(self.requests, self._watch_refused, self._set_online)
         self._http = HttpPool(host)
         self._url = ""
         self._attempts = 0  # Counts the attempts to connect, and so selects the next URL.
@@ -289,6 +291,7 @@ class ReconnectingSession:
             host, websocket_url(settings.urls[0]), self._rng, self._ping, self._redial
         )
         self._watchdog: ResponseWatchdog | BalancerWatchdog = self._balancer
+        self._outage: OutageWatchdog | None = None  # Exists while the session is paused.
         # When the retry token was last renewed, or a probe was sent to renew it.
         self._renewed_at = 0.0
         self._is_alive = False  # Whether the node has passed the health check of this attempt.
@@ -328,14 +331,14 @@ class ReconnectingSession:
     @property
     def has_backlog(self) -> bool:
         """Whether a new write would wait for a connection, or be queued behind a write that did."""
-        return not self._can_send or self.requests.has_backlog
+        return not self._can_write or self.requests.has_backlog
 
     def submit(self, request: PendingRequest) -> GiveUp:
         """Queue a request; it is sent in order, as soon as there is a connection."""
         if self.error is not None:
             request.reply(self.error)
         else:
-            request.is_backlog |= not self._can_send
+            request.is_backlog |= not self._can_write
             self.requests.add(request)
             self._send_waiting()
         return partial(self._withdraw, request)
@@ -409,18 +412,24 @@ class ReconnectingSession:
         return Timeout(f"no response from {self._url} in time{reason}")
 
     @property
-    def _can_send(self) -> bool:
+    def _can_read(self) -> bool:
         # Hold requests back during a login, because the new token may belong to another user.
         return self._is_ready and not self._is_logging_in
+
+    @property
+    def _can_write(self) -> bool:
+        return self._can_read and self._outage is None
 
     def _send(self, message: bytes) -> None:
         self._watchdog.sent()
         self._host.send(message)
 
     def _send_waiting(self) -> None:
-        if self._can_send:
+        if self._can_write:
             self.presence.renew()
             self.requests.send_waiting()
+        elif self._can_read:
+            self.requests.send_reads()
 
     def _pause_writes(self, seconds: float) -> None:
         """Hold the writes back for some time; 0 ends a pause."""
@@ -468,6 +477,10 @@ class ReconnectingSession:
             # The node has ended the session, because the user's permissions have changed, the token
             # has expired, or the node has no primary. Reconnect.
             self.lost(body.reason)
+        elif body.event == "paused":
+            self._begin_outage(float(body.text or 0))
+        elif body.event == "resumed":
+            self._end_outage()
         elif body.event == "token-expiring" and self.settings.get_token is not None:
             self._fetch_token()
         elif body.event != "receiving" and self.settings.on_event is not None:
@@ -530,8 +543,11 @@ class ReconnectingSession:
             elif may_retry:
                 if isinstance(outcome, Unavailable):
                     self.requests.not_done(message.id)
-                self.lost(str(outcome))
-                return
+                if self._outage is None:
+                    self.lost(str(outcome))
+                    return
+                if self.requests.hold(message.id):
+                    return
         request = self.requests.take(message.id)
         if request is None:
             return
@@ -545,6 +561,48 @@ class ReconnectingSession:
             outcome = OutcomeUnknown(f"the write may have been done: {outcome}")
         request.reply(Body() if outcome is None else outcome)
         self._send_waiting()
+
+    # -- an outage of the node's engine --------------------------------------------------------
+
+    def _begin_outage(self, check_seconds: float) -> None:
+        """Wait until the node has its engine again, or another node is ready."""
+        if self._outage is None:
+            if self.status != "online":
+                # A session that lacks some of its watches has nothing to continue.
+                self.lost(NO_ENGINE)
+                return
+            urls = [websocket_url(url) for url in self.settings.urls]
+            others = [url for url in urls if url != websocket_url(self._url)]
+            self._outage = OutageWatchdog(
+                self._host,
+                others or urls,
+                self._rng,
+                lambda url: self._move(urls.index(url), NO_ENGINE),
+            )
+            self.problem = f"{self._url}: {NO_ENGINE}"
+            if self.settings.logs:
+                _logger.warning("waiting for %s", self.problem)
+        self._outage.spread_over(check_seconds)
+        self._set_status("offline")
+
+    def _end_outage(self) -> None:
+        if self._outage is None:
+            return
+        self._stop_outage_watchdog()
+        self.presence.reconnected()
+        self.requests.make_backlog()
+        self._send_waiting()
+        self.state.retry_refused()
+        self._set_online()
+
+    def _stop_outage_watchdog(self) -> None:
+        if self._outage is not None:
+            self._outage.stop()
+            self._outage = None
+
+    def _watch_refused(self, reason: str) -> None:
+        if self._outage is None:
+            self.lost(reason)
 
     # -- connecting ----------------------------------------------------------------------------
 
@@ -566,9 +624,9 @@ class ReconnectingSession:
         urls = [websocket_url(url) for url in self.settings.urls]
         return ResponseWatchdog(self._host, urls, self._attempts % len(urls), self._move)
 
-    def _move(self, index: int) -> None:
+    def _move(self, index: int, reason: str = "it does not respond") -> None:
         self._attempts = index
-        self.lost("it does not respond, and another node is ready")
+        self.lost(f"{reason}, and another node is ready")
 
     def _redial(self) -> None:
         # The watchdog has its own back-off.
@@ -639,6 +697,8 @@ class ReconnectingSession:
             params["token"] = token
         if self.settings.user:
             params["user"] = self.settings.user
+        if self.settings.needs_current:
+            params["client"] = "pause"
         self._is_logging_in = True
         self.requests.ask("login", params, self._logged_in)
 
@@ -695,6 +755,8 @@ class ReconnectingSession:
             self._end("refused", error)
 
     def _set_online(self) -> None:
+        if self._outage is not None:
+            return
         self._balancer.online()
         self._failures = 0
         if self.status == "offline" and self.settings.logs:
@@ -723,6 +785,7 @@ class ReconnectingSession:
             self._timer = None
         self._cancel_slow_open()
         self._watchdog.stop()
+        self._stop_outage_watchdog()
         self._is_alive = False
         self._generation += 1
         self._is_open = False

@@ -9,6 +9,7 @@ import random
 import re
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import cycle
 from typing import Final, Literal, Protocol
 from urllib.parse import urlsplit
 
@@ -40,6 +41,11 @@ GAP_GROWTH: Final = 1.5
 """The time between two checks of a load balancer grows, up to ``WATCHDOG_SECONDS``."""
 MIN_CHECKS: Final = 5
 """An open WebSocket is kept for this many checks, so that one is likely to reach its own node."""
+READY_SECONDS: Final = 8.0
+"""A paused client moves when another node has been ready for this long. Nodes notice the beginning
+and the end of an outage up to 7 seconds apart."""
+CONFIRMATIONS: Final = 3
+"""The check after that time has this many attempts, since one may reach a node that is cut off."""
 MAX_HEAD_BYTES: Final = 16 << 10
 """A health check fails if the headers of its response are longer."""
 _NODE_HEADER: Final = re.compile(rb"\r\nnuntwist-node: *(\w+)", re.IGNORECASE)
@@ -303,3 +309,65 @@ class BalancerWatchdog:
             self._moves += 1
             self._move()
         return is_due
+
+
+class OutageWatchdog:
+    """Looks for a ready node while the client's own node has paused the session.
+
+    :param urls: the addresses of the WebSockets of the other nodes, or that of the load balancer.
+    :param move: called with the address to which the client should connect.
+    """
+
+    def __init__(
+        self, host: HealthHost, urls: Sequence[str], rng: random.Random, move: Callable[[str], None]
+    ) -> None:
+        self._host = host
+        self._urls = cycle(urls)
+        self._rng = rng
+        self._move = move
+        self._spread = 0.0
+        self._confirmations = 0  # The checks that are left for a node that was ready.
+        self._is_stopped = False
+        self._timer: CancellableCall | None = None
+
+    def spread_over(self, seconds: float) -> None:
+        """Check at random times within these seconds, which the node chooses for its crowd."""
+        self._spread = seconds
+        if not self._confirmations:
+            self._schedule_search()
+
+    def stop(self) -> None:
+        """Stop for good, because the pause has ended or the WebSocket is closed."""
+        self._is_stopped = True
+        self._cancel_timer()
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _schedule(self, seconds: float, url: str) -> None:
+        self._cancel_timer()
+        self._timer = self._host.call_later(seconds, partial(self._check, url))
+
+    def _schedule_search(self) -> None:
+        self._schedule(PING_SECONDS + self._rng.random() * self._spread, next(self._urls))
+
+    def _check(self, url: str) -> None:
+        self._timer = None
+        on_ready = partial(self._on_ready, url, self._confirmations > 0)
+        self._confirmations = max(0, self._confirmations - 1)
+        if self._confirmations:
+            self._schedule(WATCHDOG_SECONDS, url)
+        else:
+            self._schedule_search()
+        self._host.check_health(url, HealthCheck(url, on_ready, "readyz"))
+
+    def _on_ready(self, url: str, is_confirmation: bool, _node: str) -> None:
+        if self._is_stopped:
+            return
+        if is_confirmation:
+            self._move(url)
+        elif not self._confirmations:
+            self._confirmations = CONFIRMATIONS
+            self._schedule(READY_SECONDS, url)

@@ -86,7 +86,7 @@ class EphemeralKeys:
 
     def reconnected(self) -> None:
         """Mark all ephemeral keys to be set again, because the node may have removed them when the
-        old connection was lost."""
+        old connection was lost, or during an outage."""
         self._unrenewed = dict.fromkeys(self._own)
         self._refused = {}
 

@@ -15,6 +15,7 @@ A pending request is in one :class:`RequestState`, which changes as follows::
     QUEUED               SENT, RESENT    its turn has come (_send_in_order)
     QUEUED               SENT, EARLY     it may skip a pause (_send_during_pause)
     SENT, RESENT, EARLY  QUEUED          a rate limit has refused it (postpone)
+    SENT, RESENT, EARLY  QUEUED          the node has refused it during an outage (hold)
     SENT, RESENT, EARLY  QUEUED          the connection is lost (lost)
 
 The JavaScript client has the same states, in nuntwist/web/requests.js.
@@ -88,6 +89,7 @@ class PendingRequest:
     :ivar once: the sequence number of a write; 0 until it is assigned, and then constant.
     :ivar sent_at: when it was first sent; None if no attempt can have run.
     :ivar retry_token: the connection's retry token at the time ``sent_at``.
+    :ivar is_held: whether the node has refused it during an outage, so that it waits for the end.
     """
 
     method: str
@@ -104,6 +106,7 @@ class PendingRequest:
     once: int = 0
     sent_at: float | None = None
     retry_token: str = ""
+    is_held: bool = False
 
     @property
     def may_be_done(self) -> bool:
@@ -209,6 +212,15 @@ class Requests:
             self._send_during_pause()
         else:
             self._send_in_order()
+
+    def send_reads(self) -> None:
+        """During an outage, send the reads at the front of the queue."""
+        while self._waiting:
+            request = next(iter(self._waiting))
+            if request.kind is not RequestKind.READ or request.is_held:
+                return
+            self._dequeue(request)
+            self._transmit(request, request.params, RequestState.SENT)
 
     def _send_in_order(self) -> None:
         """Send the queued requests in order, up to the first one that must wait."""
@@ -377,6 +389,30 @@ class Requests:
         if request is not None and request.state is not RequestState.RESENT:
             request.sent_at = None
 
+    def hold(self, request_id: int | None) -> bool:
+        """Queue a request that the node has refused during an outage. The reads behind it are
+        queued too, because they must see its result.
+
+        :return: False if the request cannot be sent again.
+        """
+        request = self._sent.get(request_id or 0)
+        if request is None or request.kind is RequestKind.OF_CONNECTION:
+            return False
+        if request.kind is RequestKind.UNNUMBERED and request.may_be_done:
+            return False
+        request.is_held = True
+        reads = [sent for sent in self._sent.values() if sent.kind is RequestKind.READ]
+        repeated = [request, *(read for read in reads if read.place > request.place)]
+        for sent in repeated:
+            self.take(sent.id)
+        self._requeue(repeated)
+        return True
+
+    def make_backlog(self) -> None:
+        """Mark the queued requests, so that a rate limit delays them and does not fail them."""
+        for request in self._waiting:
+            request.is_backlog = True
+
     def lost(self, reason: str) -> None:
         """Requeue the requests of a lost connection, and fail those that cannot be retried."""
         sent = self._sent
@@ -391,8 +427,7 @@ class Requests:
                 repeated.append(request)
         self._requeue(repeated)
         self._skipping = {request: None for request in self._waiting if request.may_skip_pause}
-        for request in self._waiting:
-            request.is_backlog = True
+        self.make_backlog()
         for request in unknown:
             request.reply(OutcomeUnknown(f"the {request.method} may have been done: {reason}"))
 

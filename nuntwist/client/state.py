@@ -260,7 +260,8 @@ class Listener(Subscription):
 class SubscriptionState:
     """The subscriptions of a session.
 
-    :param leave: a callback that drops the current connection. Its argument is the reason.
+    :param leave: called with the reason when the node refuses a watch for now. It drops the
+        connection, or later calls :meth:`retry_refused`.
     :param settled: called whenever the last pending ``watch`` request gets its response.
     :ivar position: the resume token: the point in the node's log up to which the active
         subscriptions have received all changes.
@@ -280,6 +281,7 @@ class SubscriptionState:
         self._by_window: dict[str, list[Subscription]] = {}
         self._changes: dict[str, KeyValue] = {}
         self._moves: list[Move] = []
+        self._refused: dict[Subscription, None] = {}
 
     def __iter__(self) -> Iterator[Subscription]:
         return iter(
@@ -304,6 +306,7 @@ class SubscriptionState:
         if subscription.error is not None:
             return
         subscription.error = error
+        self._refused.pop(subscription, None)
         self._suspend(subscription)
         pattern = subscription.pattern
         query = subscription.query
@@ -346,11 +349,19 @@ class SubscriptionState:
         for other in others:
             self._request(other)
 
+    def retry_refused(self) -> None:
+        """Request the subscriptions that the node has refused during an outage."""
+        refused = self._refused
+        self._refused = {}
+        for subscription in refused:
+            self._request(subscription)
+
     def lost(self) -> None:
         """Handle a lost connection: suspend all subscriptions, and discard the changes received
         since the last resume token. The node sends them again when the watches resume."""
         self._is_connected = False
         self._asking = 0
+        self._refused = {}
         self._changes = {}
         self._moves = []
         for subscription in self:
@@ -415,6 +426,9 @@ class SubscriptionState:
         ):
             # Try another node after a temporary error. A rate limit is the exception: the node is
             # healthy, and only refuses to build the index of a new live query now.
+            self._refused |= dict.fromkeys(wanted)
+            if then is not None and then.error is None:
+                self._refused[then] = None
             self._leave(str(outcome))
         elif len(subscriptions) == 1:
             self.end(subscriptions[0], outcome)

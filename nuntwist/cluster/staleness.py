@@ -65,12 +65,12 @@ class StalenessTracker:
 
     def cut_off(self) -> None:
         """Mark the data as stale, and end the watches of the JSON protocol, so that their clients
-        connect to another node."""
+        connect to another node. Paused sessions keep their watches."""
         self.stop()
         if self._journal.staleness is Staleness.CURRENT:
             self._journal.staleness = Staleness.CUT_OFF
             _logger.warn(
-                "this node gets no changes from a primary, so it has told its watchers to use"
+                "this node gets no changes from a primary, so it has told its watchers to look for"
                 " another node; it still serves reads. Check the other nodes and the network"
             )
             self._replica.state.end_json_watches()

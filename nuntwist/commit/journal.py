@@ -79,6 +79,8 @@ class Journal:
     :ivar congestion: why the replicated log temporarily accepts no entries; None if it does.
     :ivar refusal: the error with which writes are refused; None while they are accepted.
     :ivar staleness: how up to date this node's data is; the replica set updates it.
+    :ivar is_paused: whether the sessions that can pause are waiting for the engine; see
+        :mod:`nuntwist.cluster.shared_log.outages`.
     :ivar reset_listeners: are called by :meth:`reset`.
     """
 
@@ -103,6 +105,7 @@ class Journal:
         self.congestion: str | None = None
         self.refusal: Error | None = None
         self.staleness = Staleness.CURRENT
+        self.is_paused = False
         self.reset_listeners: list[Callable[[], None]] = []
         self._tombstones: list[tuple[StoredDatabase, LogEntry]] = []
         self._waiting: list[tuple[Callable[[], bool], Deferred[None]]] = []

@@ -151,7 +151,7 @@ class Logins:
             rights = b"rules" if principal.is_visitor else session.identity.policy.text
             name = session.identity.idempotency_name(session.identity.name)
             saved = None if name is None else self.idempotency.find(database, name)
-            session.identity.note_login(self.journal.visible)
+            session.identity.note_login(self.journal.visible, given.can_pause)
             return LoggedIn(
                 resumed=saved is not None,
                 time=int(self.access.clock.wall() * 1000.0),

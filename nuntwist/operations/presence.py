@@ -335,7 +335,8 @@ class Presence(NodePart):
 
     def _close_owners_without_primary(self, now: float) -> Iterator[None]:
         """If this node has had no primary for ``NODE_SECONDS``, disconnect the owners of ephemeral
-        keys, because a primary elsewhere will soon remove those keys."""
+        keys, because a primary elsewhere will soon remove those keys. A paused session stays,
+        because its client writes the keys again when the pause ends."""
         if self._has_primary():
             self._without_primary_since = None
         elif self._without_primary_since is None:
@@ -343,7 +344,10 @@ class Presence(NodePart):
         elif now >= self._without_primary_since + NODE_SECONDS:
             self._without_primary_since = None
             for owner in self._own_owners():
-                if (session := self._connected.get(owner)) is not None:
+                session = self._connected.get(owner)
+                if session is None:
+                    continue
+                if not (self._pipeline.journal.is_paused and session.identity.can_pause):
                     self._pipeline.connections.finish(session, NO_PRIMARY)
                     yield None
 

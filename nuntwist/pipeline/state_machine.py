@@ -228,12 +228,13 @@ class StateMachine:
         """End the watches of the JSON dialect, because this node is cut off from the primary.
 
         A session that may own ephemeral keys (one with a name) is notified even without watches,
-        because those keys are removed while its node is cut off.
+        because those keys are removed while its node is cut off. A paused session is left alone.
         """
         self._batches.commit()
         for database in tuple(self._catalogue.by_id.values()):
             for session in tuple(database.selected):
-                if not session.speaks_json:
+                is_paused = self._journal.is_paused and session.identity.can_pause
+                if is_paused or not session.speaks_json:
                     continue
                 if session.output.held:
                     # The session's output waits for a commit that may never come, and a

@@ -68,6 +68,7 @@ class SessionIdentity:
     :ivar owner: its name plus the address of its node; stored as the owner of its ephemeral keys.
     :ivar login_index: the visible log index at its last JSON login; None without one. A write that
         is first sent after that login can only run at a higher log index.
+    :ivar can_pause: whether its client can stay connected through an outage of the engine.
     :ivar tokens: its signed tokens, by database.
     :ivar job_run: the execution of a background job that uses this session; None for all other
         sessions.
@@ -86,6 +87,7 @@ class SessionIdentity:
     tokens: dict[StoredDatabase, SignedToken] = field(default_factory=dict)
     job_run: JobRun | None = None
     login_index: int | None = None
+    can_pause: bool = False
 
     @property
     def admin(self) -> bool:
@@ -98,9 +100,10 @@ class SessionIdentity:
         this session's writes; empty if no address is charged."""
         return self.address if self.principal.is_visitor else self._acts_for
 
-    def note_login(self, index: int | None) -> None:
-        """Record the log index at which the client has logged in."""
+    def note_login(self, index: int | None, can_pause: bool = False) -> None:
+        """Record the log index at which the client has logged in, and what it supports."""
         self.login_index = index
+        self.can_pause = can_pause
 
     def idempotency_name(self, name: bytes) -> bytes | None:
         """Return the name under which this session's responses are saved, so that a retried write

@@ -1,7 +1,7 @@
 // The connection to a node: URL rotation, back-off, login, liveness checks and the status.
 
 import { failure, isTemporary, NuntwistError, safely } from "./errors.js";
-import { BalancerWatchdog, fetchHead, SLOW_OPEN_MS, Watchdog } from "./health.js";
+import { BalancerWatchdog, fetchHead, OutageWatchdog, SLOW_OPEN_MS, Watchdog } from "./health.js";
 import { kindOf } from "./users.js";
 import { decode, encode, publicName, random } from "./values.js";
 
@@ -16,10 +16,12 @@ import { decode, encode, publicName, random } from "./values.js";
  * @property {() => void} onOtherUser A login returned a different user, so the session must end.
  * @property {(error: NuntwistError) => void} onRefusal A login was refused, and will be retried.
  * @property {() => void} onRenewal A token refresh has finished, so writes may be sent again.
+ * @property {() => void} onResume An outage has ended, and the socket has survived it.
  * @property {(message: any) => void} onMessage A message has arrived that is not a response to
  *   `ask`.
  * @property {(id: number, pause?: number) => void} onNotDone The node has not run a request, and
- *   asks for a retry: on this socket after `pause` milliseconds, or else on a new one.
+ *   asks for a retry: on this socket after `pause` milliseconds, or else on a new one or after
+ *   the outage.
  * @property {(position: string) => void} onPosition A liveness probe returned the log position.
  * @property {() => void} onLosing The socket is about to be dropped for a reconnect.
  * @property {() => void} onDisconnect The socket is gone.
@@ -123,6 +125,10 @@ export class Connection {
   #watchdog;
   /** The watchdog of all sockets, if there is only one URL. */
   #balancer;
+  /** It exists while the node has paused the session. @type {OutageWatchdog | undefined} */
+  #outage;
+  /** Whether the watches have caught up on this socket. */
+  #hasCaughtUp = false;
   /** The chunks of uploads that are in flight. @type {Set<AbortController>} */
   #chunks = new Set();
   /** The requests of `ask`, by id. @type {Map<string, any>} */
@@ -174,9 +180,18 @@ export class Connection {
     return this.user === null ? [kindOf(this.#settings)] : this.user;
   }
 
-  /** Whether a write that is sent now is certain to run as `user`. */
-  get canWrite() {
+  /** Whether a request that is sent now is certain to run as `user`. */
+  get canRead() {
     return this.isReady && !this.#isLoggingIn;
+  }
+
+  get canWrite() {
+    return this.canRead && !this.isPaused;
+  }
+
+  /** Whether the node has lost its engine, and keeps the socket and the watches meanwhile. */
+  get isPaused() {
+    return !!this.#outage;
   }
 
   /** Assume the user and the clock offset of an earlier visit, until the first login completes.
@@ -231,10 +246,12 @@ export class Connection {
   }
 
   /** Send an empty watch as a health check. A node whose data may be stale refuses it, which causes
-   * a reconnect.
+   * a reconnect unless the session is paused.
    * @returns {Promise<{position: string} | void>} */
   probe() {
-    return this.ask("watch", { patterns: [] }).catch(() => this.reconnect());
+    return this.ask("watch", { patterns: [] }).catch(() => {
+      if (!this.isPaused) this.reconnect();
+    });
   }
 
   /** Drop the socket, and try the next URL after a back-off.
@@ -326,11 +343,7 @@ export class Connection {
     /** @type {WebSocket} */
     const socket = new Socket(address + query);
     this.socket = socket;
-    const move = (/** @type {string} */ other) => {
-      this.#attempts = url.indexOf(other);
-      this.reconnect();
-    };
-    this.#watchdog = this.#balancer ?? new Watchdog(url, address, move);
+    this.#watchdog = this.#balancer ?? new Watchdog(url, address, this.#move);
     this.#balancer?.start();
     socket.onopen = () => {
       this.#balancer?.opened();
@@ -354,6 +367,32 @@ export class Connection {
     socket.onclose = onLost;
     socket.onerror = onLost;
     this.#awaitOpen(socket, address);
+  }
+
+  /** Reconnect to a node that is ready. @param {string} address */
+  #move = (address) => {
+    this.#attempts = this.#settings.url.indexOf(address);
+    this.reconnect();
+  };
+
+  /** Wait until the node has its engine again, or another node is ready.
+   * @param {number} spread the time over which clients spread their checks, in milliseconds */
+  #pause(spread) {
+    // A session that lacks some of its watches has nothing to continue.
+    if (!this.#hasCaughtUp) return this.reconnect(0, "unavailable");
+    const { url } = this.#settings;
+    const others = url.filter((address) => address !== this.#address);
+    this.#outage ??= new OutageWatchdog(others.length ? others : url, this.#move);
+    this.#outage.spreadOver(spread);
+    this.#events.onStatus("offline", "unavailable");
+  }
+
+  #endPause() {
+    if (!this.#outage) return;
+    this.#outage.stop();
+    this.#outage = undefined;
+    this.#events.onResume();
+    this.#events.onStatus("online");
   }
 
   /** Connect again soon, because a node is ready at the URL. The watchdog has its own back-off. */
@@ -457,7 +496,8 @@ export class Connection {
     const token = reissued || given || this.#users.readToken();
     this.#isLoggingIn = true;
     try {
-      const response = await this.ask("login", { database, token, user, session: this.secret });
+      const params = { database, token, user, session: this.secret, client: "pause" };
+      const response = await this.ask("login", params);
       if (socket !== this.socket) return;
       this.#balancer?.loggedIn(response.node);
       const ahead = [response.time - performance.now(), response.time - Date.now()];
@@ -501,6 +541,7 @@ export class Connection {
     await this.#events.onLogin();
     if (socket !== this.socket) return;
     this.#failures = 0;
+    this.#hasCaughtUp = true;
     this.#balancer?.online();
     this.#events.onStatus("online");
   }
@@ -545,8 +586,12 @@ export class Connection {
       return this.#events.onNotDone(id, error.data.retry_after_ms);
     }
     if (error?.data.retry && error.data.kind === "unavailable") this.#events.onNotDone(id);
-    // The rights have changed, the token has expired, or the node has no primary: reconnect.
-    if (method === "ended" || error?.data.retry) return this.reconnect();
+    const isUnavailable = (error?.data.retry && !this.isPaused) || params?.reason === "no primary";
+    if (isUnavailable) return this.reconnect(0, "unavailable");
+    // The rights have changed, or the token has expired.
+    if (method === "ended") return this.reconnect();
+    if (params?.event === "paused") return this.#pause(params.text * 1000);
+    if (params?.event === "resumed") return this.#endPause();
     if (
       method === "event" &&
       params.event === "token-expiring" &&
@@ -586,6 +631,9 @@ export class Connection {
   /** @param {number} [code] With close code 1000, the node removes the ephemeral keys at once. */
   #disconnect(code) {
     this.#watchdog?.stop();
+    this.#outage?.stop();
+    this.#outage = undefined;
+    this.#hasCaughtUp = false;
     clearTimeout(this.#slowOpen);
     clearTimeout(this.#silence);
     clearTimeout(this.#retry);

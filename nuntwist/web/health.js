@@ -32,6 +32,11 @@ const MIN_CHECKS = 5;
 /** The timeout of those checks. It is short, because a browser has only six connections to a host
  * over HTTP/1.1. */
 const CHECK_MS = 5_000;
+/** A paused client moves when another node has been ready for this long. Nodes notice the beginning
+ * and the end of an outage up to 7 seconds apart. */
+const READY_MS = 8_000;
+/** The check after that time has this many attempts, since one may reach a node that is cut off. */
+const CONFIRMATIONS = 3;
 
 /** Send a HEAD request to a node. Returns the response, or the status 503 if there is none. A proxy
  * returns 5xx for a node that is down.
@@ -273,5 +278,66 @@ export class BalancerWatchdog {
       this.#move();
     }
     return isDue;
+  }
+}
+
+/** Looks for a ready node while the client's own node has paused the session. */
+export class OutageWatchdog {
+  #addresses;
+  #move;
+  #searches = 0;
+  #spread = 0;
+  /** The checks that are left for a node that was ready. */
+  #confirmations = 0;
+  /** @type {any} */
+  #timer;
+  #checks = new AbortController();
+
+  /** @param {string[]} addresses of the other nodes, or that of the load balancer
+   * @param {(address: string) => void} move Called with the address to which to connect. */
+  constructor(addresses, move) {
+    this.#addresses = addresses;
+    this.#move = move;
+  }
+
+  /** Check at random times within a duration, which the node chooses for its crowd.
+   * @param {number} duration in milliseconds */
+  spreadOver(duration) {
+    this.#spread = duration;
+    if (!this.#confirmations) this.#scheduleSearch();
+  }
+
+  /** Stop for good, because the pause has ended or the WebSocket is closed. */
+  stop() {
+    this.#checks.abort();
+    clearTimeout(this.#timer);
+  }
+
+  /** @param {number} delay in milliseconds @param {string} address */
+  #schedule(delay, address) {
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => this.#check(address), delay);
+  }
+
+  #scheduleSearch() {
+    const address = this.#addresses[this.#searches++ % this.#addresses.length];
+    this.#schedule(PING_MS + Math.random() * this.#spread, address);
+  }
+
+  /** @param {string} address */
+  async #check(address) {
+    const isConfirmation = this.#confirmations > 0;
+    if (isConfirmation) this.#confirmations--;
+    if (this.#confirmations) this.#schedule(WATCHDOG_MS, address);
+    else this.#scheduleSearch();
+    const { signal } = this.#checks;
+    const { status } = await fetchHead(address, "readyz", CHECK_MS, signal);
+    if (signal.aborted || status !== 200) return;
+    if (isConfirmation) {
+      this.#move(address);
+    } else if (!this.#confirmations) {
+      this.#confirmations = CONFIRMATIONS;
+      this.#schedule(READY_MS, address);
+    }
   }
 }

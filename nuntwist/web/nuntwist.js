@@ -42,7 +42,8 @@ export { NuntwistError, REMOVE };
  *   WebSocket?: new (url: string) => any, getRandomValues?: (bytes: any) => unknown}} Settings
  * @typedef {{method: string, params: any}} Write A write, as a request of the JSON dialect.
  * @typedef {"connecting" | "online" | "offline" | "refused" | "closed"} Status
- * @typedef {"unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused"} Problem
+ * @typedef {"unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused" |
+ *   "unavailable"} Problem
  */
 /** A store of strings, such as React Native's AsyncStorage. Both methods may return a promise.
  * @typedef {object} ItemStorage

@@ -39,7 +39,7 @@ export class Presence {
     this.#requests = requests;
   }
 
-  /** After a reconnect, mark all ephemeral keys for renewal, or the node would remove them. */
+  /** Mark all ephemeral keys for renewal, because a reconnect or an outage may remove them. */
   resume() {
     this.#unrenewed = new Set(this.owned.keys());
   }
@@ -141,7 +141,7 @@ export class Presence {
    * @returns {Promise<void>} */
   async publishThrottled(params, signal) {
     const { key } = params;
-    if (!this.#connection.isReady) return;
+    if (!this.#connection.isReady || this.#connection.isPaused) return;
     if (this.#published.has(key)) {
       this.#published.get(key)?.drop();
       return new Promise((resolve) => {

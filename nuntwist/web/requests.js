@@ -14,6 +14,7 @@
 //   queued               sent, resent    it is next in the queue (`#sendInOrder`)
 //   queued               sent, early     it may skip a pause (`#sendDuringPause`)
 //   sent, resent, early  queued          a rate limit has refused it (`#postpone`)
+//   sent, resent, early  queued          the node has refused it during an outage (`#hold`)
 //   sent, resent, early  queued          the socket is lost (`lost`)
 //
 // The Python client has the same states, in nuntwist/client/requests.py.
@@ -44,8 +45,8 @@ import { abortReason, failure, NuntwistError } from "./errors.js";
  *   has sent the write. */
 /** A write as the outbox stores it. @typedef {Call & Attempts} StoredCall */
 /** @typedef {"queued" | "sent" | "resent" | "early"} RequestState */
-/** A pending call.
- * @typedef {Call & Attempts & {id: number, stamp: number, state: RequestState,
+/** A pending call. With `isHeld`, the node has refused it during an outage.
+ * @typedef {Call & Attempts & {id: number, stamp: number, state: RequestState, isHeld?: boolean,
  *   resolve: (result: any) => void, reject: (error: any) => void}} Request */
 /** A write that has its sequence number. @typedef {Request & {once: number}} NumberedWrite */
 
@@ -164,7 +165,7 @@ export class Requests {
     );
     this.waiting.clear();
     for (const request of queue.sort(byStamp)) this.waiting.set(request.id, request);
-    this.#makeBacklog();
+    this.makeBacklog();
     return results;
   }
 
@@ -172,12 +173,13 @@ export class Requests {
    * the queued requests as backlog, so that a rate limit delays them and does not fail them. */
   resume() {
     for (const request of this.waiting.values()) this.#makeKey(request);
-    if (!this.#connection.isReady) this.#makeBacklog();
+    if (!this.#connection.isReady) this.makeBacklog();
   }
 
   /** Send the queued requests that may be sent now. */
   send() {
-    if (!this.#connection.canWrite || this.#outbox.isLoading) return;
+    if (!this.#connection.canRead || this.#outbox.isLoading) return;
+    if (this.#connection.isPaused) return this.#sendReads();
     this.#beforeSending();
     if (this.#pause) this.#sendDuringPause();
     else this.#sendInOrder();
@@ -187,7 +189,8 @@ export class Requests {
    * @param {{id: number, result?: any, error?: any}} response */
   receive({ id, result, error }) {
     const request = this.waiting.get(id);
-    if (!request) return;
+    if (!request || request.state === "queued") return;
+    if (error?.data.retry) return this.#hold(request);
     const kind = error?.data.kind;
     // A write that was sent ahead of the paused writes does not fail on a rate limit. Queue it
     // again, to be sent in normal order.
@@ -211,7 +214,7 @@ export class Requests {
   /** Record that the node has not run the attempt in flight, and that the request is retried.
    * @param {number} id
    * @param {number} [pause] After a rate limit: for how many milliseconds no write is sent. Without
-   *   it, the caller drops the socket, and `lost` queues the request again. */
+   *   it, `lost` or `receive` queues the request again. */
   notDone(id, pause) {
     const request = this.waiting.get(id);
     if (!request) return;
@@ -283,11 +286,12 @@ export class Requests {
    * @param {Call} call */
   #joinBacklog({ isBacklog }) {
     if (this.hasBacklog()) return true;
-    if (isBacklog) this.#makeBacklog();
+    if (isBacklog) this.makeBacklog();
     return isBacklog;
   }
 
-  #makeBacklog() {
+  /** Mark the pending requests, so that a rate limit delays them and does not fail them. */
+  makeBacklog() {
     for (const request of this.waiting.values()) request.isBacklog = true;
   }
 
@@ -311,6 +315,24 @@ export class Requests {
       this.send();
     }, pause);
     this.send();
+  }
+
+  /** Queue a request that the node has refused during an outage. The reads behind it are queued
+   * too, because they must see its result. @param {Request} request */
+  #hold(request) {
+    request.isHeld = true;
+    request.state = "queued";
+    for (const later of this.waiting.values()) {
+      if (later.id > request.id && isRead(later)) later.state = "queued";
+    }
+  }
+
+  /** During an outage, send the reads at the front of the queue. */
+  #sendReads() {
+    for (const request of this.waiting.values()) {
+      if (!isRead(request) || request.isHeld) return;
+      if (request.state === "queued") this.#transmit(request);
+    }
   }
 
   /** Send the queued requests in order, up to the first one that must wait. */

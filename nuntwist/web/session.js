@@ -171,6 +171,12 @@ export class Session {
         await this.state.resume();
         this.#watches.notify();
       },
+      onResume: () => {
+        this.presence.resume();
+        this.requests.makeBacklog();
+        this.requests.send();
+        this.state.retryRefused();
+      },
       onRefusal: (error) => {
         this.#watches.refuse(undefined, error);
         this.state.opening?.then(() => this.state.cache?.clear());

@@ -79,6 +79,8 @@ export class State {
    * whose digest it has passed.
    * @type {Set<{names: string[], keys: Set<string>, isResumed: boolean, result?: CallResult}>} */
   #arriving = new Set();
+  /** The subscriptions that the node has refused during an outage. @type {WeakSet<Source>} */
+  #refused = new WeakSet();
 
   /** @param {Connection} connection @param {StateEvents} events */
   constructor(connection, events) {
@@ -200,12 +202,20 @@ export class State {
     ]);
   }
 
+  /** Request the subscriptions that the node has refused during an outage. */
+  retryRefused() {
+    for (const [name, source] of this.#sources) {
+      if (this.#refused.delete(source)) this.#fetch([name]);
+    }
+  }
+
   /** Discard the incomplete data of a lost socket. */
   disconnect() {
     // Drop the unfinished batch: a failover may roll back the log entries that it came from.
     this.#held = [];
     this.isPartial = false;
     this.#arriving.clear();
+    this.#refused = new WeakSet();
   }
 
   /** Forget all subscriptions, live query results and keys. */
@@ -315,18 +325,22 @@ export class State {
     } catch (/** @type {any} */ error) {
       // Try another node, and keep the keys and the position for resuming there. A rate limit (on
       // building indexes) is no reason to switch nodes.
-      if (isTemporary(error) && error.kind !== "rate_limited") {
+      const isUnavailable = isTemporary(error) && error.kind !== "rate_limited";
+      if (isUnavailable && !this.#connection.isPaused) {
         return void (this.#arriving.has(state) && this.#connection.reconnect());
       }
-      // These subscriptions now miss changes while `#position` keeps advancing. So they cannot
-      // resume from that log position, and must be loaded from scratch.
-      for (const source of sources) source.isKnown = false;
+      for (const source of sources) {
+        // After a final refusal, a subscription misses changes while `#position` keeps advancing.
+        // So it cannot resume from that log position, and must be loaded from scratch.
+        if (isUnavailable) this.#refused.add(source);
+        else source.isKnown = false;
+      }
       if (names.length > 1) {
         // The error does not say which pattern was refused, so request each separately.
         await Promise.all(
           names.map((name) => this.#sources.has(name) && this.#fetch([name], since)),
         );
-      } else if (this.#sources.get(names[0]) === sources[0]) {
+      } else if (!isUnavailable && this.#sources.get(names[0]) === sources[0]) {
         this.cache?.remove(sources[0]);
         this.#events.onRefusal(names[0], error);
       }

@@ -38,6 +38,7 @@ Read the modules in this order:
 - ``standings``: the status messages between nodes.
 - ``catch_up`` and ``checkpoints``: bring a lagging follower up to date.
 - ``partitions``: chooses the primary when nodes reach the engine but not each other.
+- ``outages``: keeps clients connected while the engine cannot be reached.
 - ``losses``: keeps new nodes from serving a log that has lost entries.
 - ``secret``, ``engine_health`` and ``status``: keep foreign nodes out, and inform operators.
 - ``kinds``: opens the engine for a URL, with ``nats``, ``postgresql`` or a plugin.

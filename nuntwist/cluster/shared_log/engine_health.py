@@ -27,6 +27,7 @@ class EngineHealth:
 
     :param description: names the engine in messages.
     :ivar away: why the last call has failed; None if it has succeeded.
+    :ivar responded_at: when a call has last succeeded.
     """
 
     def __init__(self, description: str, counters: Counters, clock: IClock) -> None:
@@ -34,6 +35,7 @@ class EngineHealth:
         self._counters = counters
         self._clock = clock
         self.away: Obstacle | None = None
+        self.responded_at: float = clock.seconds()
         self._away_since = 0.0
         self._reasons: set[str] = set()
         self._refusal: Obstacle | None = None
@@ -82,6 +84,7 @@ class EngineHealth:
 
     def responds(self, last: int) -> None:
         """Record a successful call; ``last`` is the number of the last entry that this node has."""
+        self.responded_at = self._clock.seconds()
         if self.away is not None:
             self.away = None
             _logger.info("the engine responds again")

@@ -48,6 +48,7 @@ from nuntwist.cluster.shared_log.entries import (
 )
 from nuntwist.cluster.shared_log.follower import POLL_SECONDS, Follower
 from nuntwist.cluster.shared_log.losses import LOST, Losses
+from nuntwist.cluster.shared_log.outages import OutageSessions
 from nuntwist.cluster.shared_log.partitions import SILENT_TIMEOUTS, Heartbeats, Takeover
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
 from nuntwist.cluster.shared_log.standings import Standing, Standings
@@ -137,6 +138,9 @@ class SharedLogMember:
         peers.handlers[Standing] = self._standing_received
         self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
         self.losses = Losses(engine.loss_marker, clock)
+        self._outage = OutageSessions(
+            peers, self.replica, self.standings, self.engine_health, self._accepts_writes
+        )
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
         self.running = False
         self._is_stopping = False
@@ -192,6 +196,7 @@ class SharedLogMember:
         _logger.critical("this node has left its replica set, and keeps its data: {why}", why=why)
         self.stop()
         self.replica.stand_by(None)
+        self._outage.send_away("it has left its replica set")
         self.services.staleness.cut_off()
         self._send_standing(force=True)
 
@@ -277,6 +282,9 @@ class SharedLogMember:
 
     def log_obstacle(self) -> Obstacle | None:
         return self.losses.obstacle() or self.engine_health.obstacle()
+
+    def _accepts_writes(self) -> bool:
+        return self.services.readiness.obstacle(stale=None) is None
 
     def _in_sync_changed(self) -> None:
         self.services.in_sync_changed()
@@ -535,6 +543,8 @@ class SharedLogMember:
         elif appender is not None:
             self._report_reach(appender)
         self._update()
+        if not self.losses.is_marked:
+            self._outage.update()
         if self._sleep is not None and self._has_work():
             self._wake()
 
@@ -585,6 +595,7 @@ class SharedLogMember:
         if self.losses.is_marked:
             self._end_epoch(LOST)
             self.peers.set_in_sync_with(None)
+            self._outage.send_away(LOST)
             self.services.staleness.cut_off()
         elif self.appender is None:
             self._observe_primary()

@@ -160,6 +160,7 @@ class Credentials(NamedTuple):
     :ivar is_optional: whether the request goes on without a user if its signed token is wrong, as
         that of an HTTP route does. This does not count as a failed login.
     :ivar visitor: whom the session becomes; the credentials must then be the admin's.
+    :ivar can_pause: whether the client handles the events ``paused`` and ``resumed``.
     """
 
     database: bytes
@@ -169,6 +170,7 @@ class Credentials(NamedTuple):
     may_be_new: bool = True
     is_optional: bool = False
     visitor: Visitor | None = None
+    can_pause: bool = False
 
 
 class Question(NamedTuple):

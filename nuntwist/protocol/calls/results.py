@@ -560,6 +560,19 @@ class CutOff(NamedTuple):
     the primary and so receives no changes."""
 
 
+class Paused(NamedTuple):
+    """Notifies a client that this node has lost its engine, and keeps the session's watches.
+
+    :ivar check_seconds: the time over which clients spread their checks for a ready node.
+    """
+
+    check_seconds: int
+
+
+class Resumed(NamedTuple):
+    """Notifies a paused client that this node is current and accepts writes again."""
+
+
 class ConflictOpened(NamedTuple):
     """Asks an arbiter to resolve a conflict. ``stored`` is the conflict's description, as it is
     stored in its ``$conflicts_`` key."""
@@ -575,7 +588,14 @@ class LinkFrame(NamedTuple):
 
 
 Notice: TypeAlias = (
-    RightsChanged | TokenExpiring | TokenExpired | CutOff | ConflictOpened | LinkFrame
+    RightsChanged
+    | TokenExpiring
+    | TokenExpired
+    | CutOff
+    | Paused
+    | Resumed
+    | ConflictOpened
+    | LinkFrame
 )
 
 

@@ -14,6 +14,8 @@ from nuntwist.protocol.calls.results import (
     ConflictOpened,
     LinkFrame,
     Notice,
+    Paused,
+    Resumed,
     RightsChanged,
     TokenExpired,
     TokenExpiring,
@@ -82,6 +84,12 @@ def notification_of(notice: Notice) -> tuple[bytes, bytes, bytes]:
         case TokenExpiring(seconds):
             event = "token-expiring"
             text = str(seconds)
+        case Paused(seconds):
+            event = "paused"
+            text = str(seconds)
+        case Resumed():
+            event = "resumed"
+            text = ""
         case ConflictOpened(stored):
             event, _, text = stored.decode("utf-8", "replace").rstrip("\n").partition(" ")
         case LinkFrame(text):

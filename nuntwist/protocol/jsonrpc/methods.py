@@ -154,8 +154,9 @@ def login(
     token = params.token.encode()
     user = params.user.encode()
     words = (database, user, token) if user else (database, token, b"")
+    can_pause = params.client == "pause"
     credentials = Credentials(
-        database, token, user, params.session.encode(), may_be_new, is_optional, visitor
+        database, token, user, params.session.encode(), may_be_new, is_optional, visitor, can_pause
     )
     return Call("login", (credentials,), "json-login", _struct, words)
 

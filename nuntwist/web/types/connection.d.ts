@@ -25,13 +25,18 @@ export type ConnectionEvents = {
      */
     onRenewal: () => void;
     /**
+     * An outage has ended, and the socket has survived it.
+     */
+    onResume: () => void;
+    /**
      * A message has arrived that is not a response to
      * `ask`.
      */
     onMessage: (message: any) => void;
     /**
      * The node has not run a request, and
-     * asks for a retry: on this socket after `pause` milliseconds, or else on a new one.
+     * asks for a retry: on this socket after `pause` milliseconds, or else on a new one or after
+     * the outage.
      */
     onNotDone: (id: number, pause?: number) => void;
     /**
@@ -89,8 +94,11 @@ export declare class Connection {
      * undefined while the user is unknown. A token without a user is its own identity, because such
      * tokens can have different permissions. */
     get owner(): string | string[] | undefined;
-    /** Whether a write that is sent now is certain to run as `user`. */
+    /** Whether a request that is sent now is certain to run as `user`. */
+    get canRead(): boolean;
     get canWrite(): boolean;
+    /** Whether the node has lost its engine, and keeps the socket and the watches meanwhile. */
+    get isPaused(): boolean;
     /** Assume the user and the clock offset of an earlier visit, until the first login completes.
      * @param {Login} login */
     assume({ user, ahead }: Login): void;
@@ -112,7 +120,7 @@ export declare class Connection {
      * @param {string} method @param {object} params @returns {Promise<any>} */
     ask(method: string, params: object): Promise<any>;
     /** Send an empty watch as a health check. A node whose data may be stale refuses it, which causes
-     * a reconnect.
+     * a reconnect unless the session is paused.
      * @returns {Promise<{position: string} | void>} */
     probe(): Promise<{
         position: string;

@@ -54,3 +54,15 @@ export declare class BalancerWatchdog {
     /** Record that the WebSocket is closed. */
     stop(): void;
 }
+/** Looks for a ready node while the client's own node has paused the session. */
+export declare class OutageWatchdog {
+    #private;
+    /** @param {string[]} addresses of the other nodes, or that of the load balancer
+     * @param {(address: string) => void} move Called with the address to which to connect. */
+    constructor(addresses: string[], move: (address: string) => void);
+    /** Check at random times within a duration, which the node chooses for its crowd.
+     * @param {number} duration in milliseconds */
+    spreadOver(duration: number): void;
+    /** Stop for good, because the pause has ended or the WebSocket is closed. */
+    stop(): void;
+}

@@ -39,7 +39,7 @@ export type Write = {
     params: any;
 };
 export type Status = "connecting" | "online" | "offline" | "refused" | "closed";
-export type Problem = "unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused";
+export type Problem = "unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused" | "unavailable";
 export type ItemStorage = {
     getItem: (name: string) => string | null | undefined | Promise<string | null | undefined>;
     setItem: (name: string, text: string) => unknown;

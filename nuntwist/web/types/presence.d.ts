@@ -12,7 +12,7 @@ export declare class Presence {
     }>;
     /** @param {Connection} connection @param {Requests} requests */
     constructor(connection: Connection, requests: Requests);
-    /** After a reconnect, mark all ephemeral keys for renewal, or the node would remove them. */
+    /** Mark all ephemeral keys for renewal, because a reconnect or an outage may remove them. */
     resume(): void;
     /** Update the predicted set of ephemeral keys for a new write, and return whether the write
      * changes such a key. The caller does not save such a write for later page loads, because the key

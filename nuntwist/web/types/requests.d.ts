@@ -63,6 +63,7 @@ export type Request = Call & Attempts & {
     id: number;
     stamp: number;
     state: RequestState;
+    isHeld?: boolean;
     resolve: (result: any) => void;
     reject: (error: any) => void;
 };
@@ -113,7 +114,7 @@ export declare class Requests {
     /** Record that the node has not run the attempt in flight, and that the request is retried.
      * @param {number} id
      * @param {number} [pause] After a rate limit: for how many milliseconds no write is sent. Without
-     *   it, the caller drops the socket, and `lost` queues the request again. */
+     *   it, `lost` or `receive` queues the request again. */
     notDone(id: number, pause?: number): void;
     /** Queue the requests in flight again, because their socket is lost. */
     lost(): void;
@@ -127,4 +128,6 @@ export declare class Requests {
     /** Generate a key that sorts by the node's time, and after all earlier keys of this session.
      * @param {string} prefix */
     newKey(prefix: string): string;
+    /** Mark the pending requests, so that a rate limit delays them and does not fail them. */
+    makeBacklog(): void;
 }

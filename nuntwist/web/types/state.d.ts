@@ -134,6 +134,8 @@ export declare class State {
     unwatch(name: string): void;
     /** Resubscribe on a new socket. Patterns that were loaded fetch only the changes they missed. */
     resume(): Promise<void>;
+    /** Request the subscriptions that the node has refused during an outage. */
+    retryRefused(): void;
     /** Discard the incomplete data of a lost socket. */
     disconnect(): void;
     /** Forget all subscriptions, live query results and keys. */

@@ -6,7 +6,7 @@ import itertools
 import os
 import time
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 
@@ -19,9 +19,11 @@ DEADLINE = 20.0
 """Everything must work again this many seconds after a healthy path exists."""
 OUTAGE_SECONDS = 10.0 if CAMPAIGN else 3.0
 """How long the lab waits before it promotes the standby, or brings S3 back."""
+LONG_OUTAGE_SECONDS = 60.0 if CAMPAIGN else 14.0
+"""This is longer than a node takes to be cut off."""
 ATTEMPTS = 3
 ALL_ROWS = list(itertools.product(("PostgreSQL", "primary", "secondary", "S3"), FAULTS))
-SAMPLE_ROWS = [("PostgreSQL", "silent"), ("primary", "frozen"), ("secondary", "silent")]
+SAMPLE_ROWS = [("primary", "frozen"), ("secondary", "silent")]
 
 
 @pytest.fixture(scope="module")
@@ -45,25 +47,92 @@ def run_row(lab: Lab, role: str, fault: str) -> dict[str, float]:
         seconds = lab.measure_recovery()
     finally:
         lab.repair()
+    finish_row(lab)
+    return seconds
+
+
+def finish_row(lab: Lab) -> None:
     # The pages still write while a lost instance returns with the requests that it had received.
     lab.wait_until_ready()
     lab.stop_pages()
     lab.check_writes()
+
+
+def run_long_outage(lab: Lab) -> dict[str, float]:
+    """Delay a failover of PostgreSQL, and check that the pages at the secondaries stay."""
+    lab.start_pages()
+    primary = lab.host_of("primary")
+    pages = [page for host, page in enumerate(lab.pages) if host != primary]
+    sockets = [len(page.sockets) for page in pages]
+    lab.break_host(POSTGRES, "silent")
+    try:
+        time.sleep(LONG_OUTAGE_SECONDS)
+        for page in pages:
+            page.tab.wait_for_function("lab.db.problem === 'unavailable'", polling=100)
+        lab.fail_over()
+        news = f"after the outage at {time.time()}"
+        began = time.time()
+        lab.write(primary, "news", news)
+        for page in pages:
+            page.wait_for_news(news)
+        seconds = {"change at secondaries": time.time() - began}
+        seconds |= lab.measure_recovery(began)
+        assert [len(page.sockets) for page in pages] == sockets
+    finally:
+        lab.repair()
+    finish_row(lab)
     return seconds
 
 
-@pytest.mark.parametrize(("role", "fault"), ALL_ROWS if CAMPAIGN else SAMPLE_ROWS)
-def test_pages_resume_after_a_fault(lab: Lab, role: str, fault: str) -> None:
+def run_ban(lab: Lab) -> dict[str, float]:
+    """Cut one instance off from PostgreSQL, and ban a user who is connected to it."""
+    lab.start_pages()
+    primary = lab.host_of("primary")
+    secondary = lab.host_of("secondary")
+    banned = lab.new_page()
+    lab.load_from(secondary, banned)
+    lab.network.part(secondary, POSTGRES)
+    try:
+        news = f"after the ban at {time.time()}"
+        began = time.time()
+        lab.write(primary, f"bans/{banned.tab.evaluate('lab.db.user')}", True)
+        lab.write(primary, "news", news)
+        seconds = lab.measure_recovery(began)
+        seconds["ban"] = banned.wait_for_news("forbidden") - began
+        lab.pages[secondary].wait_for_news(news)
+    finally:
+        lab.repair()
+    finish_row(lab)
+    assert news not in banned.tab.evaluate("lab.news")
+    banned.tab.close()
+    return seconds
+
+
+def check_deadline(row: str, run: Callable[[], dict[str, float]]) -> None:
     for attempt in range(1, ATTEMPTS + 1):
-        seconds = run_row(lab, role, fault)
+        seconds = run()
         figures = ", ".join(f"{name} {delay:.1f} s" for name, delay in seconds.items())
-        print(f"measured: {role} {fault}: {figures}")
+        print(f"measured: {row}: {figures}")
         if max(seconds.values()) <= DEADLINE:
             return
         is_busy = os.getloadavg()[0] > (os.cpu_count() or 1)
         if not is_busy or attempt == ATTEMPTS:
             pytest.fail(f"the deadline of {DEADLINE:g} s was missed: {figures}")
         warnings.warn(f"attempt {attempt} was late: {figures}", BusyMachineWarning, stacklevel=1)
+
+
+@pytest.mark.parametrize(("role", "fault"), ALL_ROWS if CAMPAIGN else SAMPLE_ROWS)
+def test_pages_resume_after_a_fault(lab: Lab, role: str, fault: str) -> None:
+    check_deadline(f"{role} {fault}", lambda: run_row(lab, role, fault))
+
+
+def test_pages_stay_connected_through_a_long_outage_of_postgresql(lab: Lab) -> None:
+    check_deadline("long outage", lambda: run_long_outage(lab))
+
+
+@pytest.mark.skipif(not CAMPAIGN, reason="`make campaign` runs this row")
+def test_a_ban_reaches_a_user_whose_instance_has_lost_postgresql(lab: Lab) -> None:
+    check_deadline("one instance loses PostgreSQL", lambda: run_ban(lab))
 
 
 def test_the_ledger_notices_a_doubled_and_a_lost_write(lab: Lab) -> None:

@@ -4,13 +4,18 @@ import { Accounts } from "/nuntwist-accounts.js";
 
 const { db } = new Accounts({ database: "app" });
 const prefix = `ledger/${crypto.randomUUID()}`;
-const lab = { db, attempts: [], acknowledged: [], statuses: [], users: new Set(), start, stop };
+const lab = { db, attempts: [], acknowledged: [], statuses: [], news: {}, users: new Set(), start, stop };
 let writes = 0;
 let isRunning = false;
 
 db.onstatus = (status) => lab.statuses.push([Date.now() / 1000, status]);
 db.watch("ledger/*", { limit: 1 }, () => {});
+db.watch("news", recordNews, (error) => recordNews(error.kind));
 window.lab = lab;
+
+function recordNews(text) {
+  lab.news[text] ??= Date.now() / 1000;
+}
 
 async function write() {
   const key = `${prefix}-${writes++}`;

@@ -224,22 +224,31 @@ class Lab:
         """Return the empty page of a new visitor."""
         return LabPage(self._browser, ORIGIN)
 
+    def load_from(self, host: int, page: LabPage) -> None:
+        """Connect a page to the instance on a host."""
+        cookie = sticky_cookie(self.network.hosts[host], HTTP_PORT)
+        wait_until(partial(page.load_from, cookie), "the proxy to use the instance")
+
+    def write(self, host: int, key: str, value: object) -> None:
+        """Set a key as the admin, as soon as the instance on a host accepts that."""
+        url = f"{self.instances[host].url}/v1/db/app/keys/{key}"
+        wait_until(lambda: self.http.put(url, json=value).is_success, "a write")
+
     def start_pages(self) -> None:
         """Connect the page ``pages[N]`` to the instance on host N, and start its activities."""
         self.wait_until_ready()
         for host, page in zip(itertools.cycle(INSTANCES), self.pages):
-            cookie = sticky_cookie(self.network.hosts[host], HTTP_PORT)
-            wait_until(partial(page.load_from, cookie), "the proxy to use the instance")
+            self.load_from(host, page)
         began = time.time()
         for page in self.pages:
             page.start()
         for page in self.pages:
             page.seconds_until_resumed("upload", began)
 
-    def measure_recovery(self) -> dict[str, float]:
-        """Return the seconds from now until each activity works on all pages, and until a
-        ``newcomer`` who arrives now is online."""
-        began = time.time()
+    def measure_recovery(self, began: float | None = None) -> dict[str, float]:
+        """Return the seconds from ``began``, or from now, until each activity works on all pages,
+        and until a ``newcomer`` who arrives now is online."""
+        began = began or time.time()
         self._newcomer.load()
         seconds = {"newcomer": time.time() - began}
         self._newcomer.tab.close()

@@ -25,6 +25,9 @@ write = "signed-in"
 rate = "100/second"
 max_bytes = 100
 
+[keys.news]
+read = "anyone"
+
 [keys."photos/{user}"]
 read = "{user}"
 write = "{user}"
@@ -37,8 +40,9 @@ file = { max_bytes = "1MiB", types = ["text/plain"] }
 def write_application(folder: Path) -> Path:
     """Write the template with accounts, with the lab's rules and script. Return the folder."""
     assert nun_db("init", "--accounts", folder)[0] == 0
-    with (folder / "rules.toml").open("a") as rules:
-        rules.write(_RULES)
+    rules = folder / "rules.toml"
+    with_bans = rules.read_text().replace("[auth]\n", '[auth]\nbanned = "exists bans/{me}"\n')
+    rules.write_text(with_bans + _RULES)
     shutil.copy(Path(__file__).with_name("activities.js"), folder / "public/app.js")
     return folder
 
@@ -58,6 +62,7 @@ class LabPage:
     :ivar tab: Playwright's page, in which ``lab.db`` is the database, and ``lab.statuses`` has the
         times at which its status has changed.
     :ivar user: the id of the account, after the sign-in.
+    :ivar sockets: the WebSockets that the page has opened.
     """
 
     def __init__(self, browser: Any, origin: str) -> None:
@@ -65,6 +70,8 @@ class LabPage:
         self.user = ""
         self.tab = browser.new_page(ignore_https_errors=True)
         self.tab.set_default_timeout(RECOVERY_LIMIT * 1000)
+        self.sockets: list[Any] = []
+        self.tab.on("websocket", lambda socket: self.sockets.append(socket))
 
     def sign_in(self, email: str) -> None:
         self.tab.goto(f"{self._origin}/accounts/login/")
@@ -92,6 +99,12 @@ class LabPage:
 
     def _wait_until_online(self) -> None:
         self.tab.wait_for_function("window.lab?.db.status === 'online'", polling=100)
+
+    def wait_for_news(self, text: str) -> float:
+        """Wait until the watch of the key ``news`` has had this value or kind of error, and return
+        the time of that."""
+        handle = self.tab.wait_for_function("(text) => lab.news[text]", arg=text, polling=100)
+        return float(handle.json_value())
 
     def start(self) -> None:
         self.tab.evaluate("lab.start()")

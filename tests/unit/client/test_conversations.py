@@ -188,6 +188,8 @@ class Play:
         [params] = values(rest)
         if params.get("session") == "S":
             params["session"] = self._session = self._session or message["params"].get("session")
+        if method == "login":
+            params["client"] = "pause"
         assert_same(message, {"jsonrpc": "2.0", "method": method, "params": params})
 
 

@@ -65,6 +65,7 @@ const PROBLEMS = {
   unreachable: "The server cannot be reached. Trying again…",
   busy: "The server is full at the moment. Trying again…",
   rate_limited: "Too many visitors have come from your network. Trying again…",
+  unavailable: "The database is not available. Waiting for it…",
   no_token: "The sign-in service is not available. Trying again…",
   login_refused: "The server does not accept your login at the moment.",
 };

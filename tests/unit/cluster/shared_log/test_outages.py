@@ -1,0 +1,259 @@
+"""Clients stay connected through an outage of the engine, and leave a node that alone loses it."""
+
+from __future__ import annotations
+
+import json
+import random
+from typing import Any
+
+import pytest
+from msgspec import Raw
+
+from nuntwist.client.connection import ConnectionSettings
+from nuntwist.client.errors import Forbidden
+from nuntwist.client.health import HealthCheck
+from nuntwist.client.requests import PendingRequest, RequestKind
+from nuntwist.client.state import Watch
+from nuntwist.client.values import Body
+from nuntwist.cluster.shared_log import outages
+from nuntwist.testing import PASSWORD, USER
+from nuntwist.testing.clock import Process
+from tests.simulation.clients.host import PlainHost, url_of
+from tests.support.memory_sets.engine_set import EngineSet
+
+RULES = """
+[auth]
+anonymous = "5/minute"
+banned = "exists bans/{me}"
+
+[keys."news/{id}"]
+list = "anyone"
+"""
+
+
+class Page(PlainHost):
+    """A client that watches ``news/*``, and whose health checks reach the nodes."""
+
+    def __init__(self, nodes: EngineSet, *places: int, **login: Any) -> None:
+        urls = [url_of(place) for place in places]
+        login.setdefault("token", "t")
+        settings = ConnectionSettings(urls, "d", logs=False, **login)
+        self.messages: list[bytes] = []
+        self.outcomes: list[Any] = []
+        self.connections = 0
+        self.checks = 0
+        self._nodes = nodes
+        rng = random.Random(nodes.clock.seconds())
+        process = Process(nodes.clock)
+        super().__init__(nodes.network, 100, process, rng, settings, self.messages.append)
+        self.watch = Watch("news/*")
+        self.core.subscribe(self.watch)
+        self.core.start()
+        nodes.until(self.is_online)
+
+    def open(self, url: str) -> None:
+        self.connections += 1
+        super().open(url)
+
+    def check_health(self, url: str, check: HealthCheck) -> None:
+        self.checks += 1
+        for node in self._nodes.running():
+            passes = b"healthz" in check.request or node.node.replica_set.obstacle() is None
+            if url == url_of(node.place) and passes:
+                self.process.callLater(0.0, check.receive, b"HTTP/1.1 200 OK\r\n\r\n")
+
+    def is_online(self) -> bool:
+        return self.core.status == "online"
+
+    def has_received(self, text: str) -> bool:
+        return any(text.encode() in message for message in self.messages)
+
+    def write(self, method: str, **params: Any) -> None:
+        self.core.submit(PendingRequest(method, params, RequestKind.WRITE, self.outcomes.append))
+
+
+@pytest.fixture
+def nodes() -> EngineSet:
+    """Return three nodes, of which node 1 is the primary."""
+    nodes = EngineSet(3)
+    nodes.engine.has_loss_marker = True
+    nodes.form()
+    nodes.ask(1, "create-db d t")
+    nodes.run(1.0)
+    return nodes
+
+
+def ask(nodes: EngineSet, command: str) -> str:
+    return "".join(nodes.ask(nodes.primaries()[0], "use-db d t", command))
+
+
+def run_outage(nodes: EngineSet, seconds: float) -> None:
+    nodes.engine.is_away = True
+    nodes.run(seconds)
+
+
+def end_outage(nodes: EngineSet) -> None:
+    nodes.engine.is_away = False
+    nodes.engine.cut.clear()
+    nodes.until(nodes.is_formed)
+    nodes.run(1.0)
+
+
+@pytest.mark.parametrize("places", [(1,), (2,), (2, 3, 1)])
+def test_a_watcher_is_told_stays_and_continues(nodes: EngineSet, places: tuple[int, ...]) -> None:
+    page = Page(nodes, *places)
+    for key in ("news/1", "news/2"):
+        page.messages.clear()
+        run_outage(nodes, 10.0)
+        assert page.core.status == "offline"
+        assert "engine" in page.core.problem
+        nodes.run(50.0)
+        assert all(node.node.replica_set.obstacle() for node in nodes.running())
+        end_outage(nodes)
+        ask(nodes, f"set {key} 1")
+        nodes.run(0.5)
+        assert page.is_online()
+        assert page.has_received(key)
+        # It has sent neither a ping nor another watch.
+        assert not page.has_received('"id":')
+    assert page.connections == 1
+
+
+@pytest.mark.parametrize("loses_primary", [False, True])
+def test_writes_wait_and_run_once_in_order(nodes: EngineSet, loses_primary: bool) -> None:
+    page = Page(nodes, 2, 3)
+    for number in range(40):
+        page.write("increment", key="n", by=1)
+        nodes.engine.is_away = number >= 2
+        if loses_primary and number == 10:
+            nodes.nodes[1].crash()
+        nodes.run(0.5)
+    assert len(page.outcomes) == 2
+    end_outage(nodes)
+    assert [json.loads(bytes(outcome.value)) for outcome in page.outcomes] == [*range(1, 41)]
+    assert page.connections == 1
+
+
+def test_a_short_failover_is_not_noticed(nodes: EngineSet) -> None:
+    page = Page(nodes, 2)
+    run_outage(nodes, 6.0)
+    end_outage(nodes)
+    assert not page.has_received("paused")
+
+
+def test_a_client_that_arrives_as_the_pause_begins_is_told_too(nodes: EngineSet) -> None:
+    run_outage(nodes, 11.0)
+    page = Page(nodes, 2)
+    nodes.run(3.0)
+    assert (page.core.status, page.connections) == ("offline", 1)
+
+
+def test_the_watches_of_an_older_client_end(nodes: EngineSet) -> None:
+    page = Page(nodes, 2, needs_current=False)
+    run_outage(nodes, 14.0)
+    assert page.has_received('"ended"')
+    assert not page.has_received("paused")
+
+
+def test_a_node_that_misses_the_last_write_and_recovers_late_keeps_its_clients(
+    nodes: EngineSet,
+) -> None:
+    pages = [Page(nodes, 2, 3) for _ in range(5)]
+    nodes.engine.cut.add(2)
+    ask(nodes, "set news/1 1")
+    run_outage(nodes, 30.0)
+    nodes.engine.is_away = False
+    nodes.run(6.0)
+    end_outage(nodes)
+    assert all(page.has_received("news/1") and page.connections == 1 for page in pages)
+
+
+@pytest.mark.parametrize("place", [1, 2])
+def test_a_client_leaves_a_node_that_alone_has_lost_the_engine(
+    nodes: EngineSet, place: int
+) -> None:
+    page = Page(nodes, place, 3)
+    nodes.engine.cut.add(place)
+    nodes.until(lambda: page.place == 3 and page.is_online(), limit=25.0)
+
+
+def test_a_crowd_checks_rarely_unless_another_node_leads(
+    nodes: EngineSet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(outages, "SLOW_CHECKS_PER_SECOND", 1)
+    pages = [Page(nodes, 2, 3) for _ in range(30)]
+    run_outage(nodes, 50.0)
+    assert 20 < sum(page.checks for page in pages) < 100
+    nodes.engine.cut.add(2)
+    nodes.engine.is_away = False
+    nodes.until(lambda: all(page.place == 3 for page in pages), limit=16.0)
+
+
+def test_an_ephemeral_key_that_was_removed_meanwhile_comes_back(nodes: EngineSet) -> None:
+    page = Page(nodes, 2)
+    page.write("set", key="here", value=Raw(b"1"), ephemeral=True)
+    nodes.until(lambda: page.outcomes)
+    nodes.engine.cut.add(2)
+    nodes.network.cut |= {(1, 2), (2, 1)}
+    nodes.run(40.0)
+    assert "value 1" not in ask(nodes, "get here")
+    nodes.network.heal()
+    end_outage(nodes)
+    assert "value 1" in ask(nodes, "get here")
+    assert page.connections == 1
+
+
+def test_a_user_who_is_banned_during_the_pause_gets_no_later_change(nodes: EngineSet) -> None:
+    admin = Page(nodes, 1, user=USER, token=PASSWORD)
+    rules = PendingRequest("set_rules", {"text": RULES}, RequestKind.READ, admin.outcomes.append)
+    admin.core.submit(rules)
+    nodes.run(1.0)
+    assert isinstance(admin.outcomes[0], Body), admin.outcomes
+    banned = Page(nodes, 2, token=None)
+    other = Page(nodes, 2, token=None)
+    nodes.engine.cut.add(2)
+    ask(nodes, f"set bans/{banned.core.user} 1")
+    ask(nodes, "set news/secret 1")
+    nodes.run(20.0)
+    assert banned.has_received("paused")
+    end_outage(nodes)
+    assert other.has_received("news/secret")
+    assert not banned.has_received("news/secret")
+    assert isinstance(banned.watch.error, Forbidden)
+
+
+def test_a_pause_has_a_limit(nodes: EngineSet, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(outages, "MAX_PAUSE_SECONDS", 20.0)
+    page = Page(nodes, 2)
+    run_outage(nodes, 28.0)
+    assert not page.has_received('"ended"')
+    nodes.run(2.0)
+    assert page.has_received('"ended"')
+    end_outage(nodes)
+    nodes.until(page.is_online)
+
+
+@pytest.mark.parametrize("written_at", [1.0, 8.0])
+def test_a_primary_with_an_uncommitted_write_sends_its_clients_away(
+    nodes: EngineSet, written_at: float
+) -> None:
+    watcher = Page(nodes, 1)
+    writer = Page(nodes, 2)
+    writer.write("increment", key="n", by=1)
+    nodes.until(lambda: writer.outcomes)
+    run_outage(nodes, written_at)
+    writer.write("increment", key="news/1", by=1)
+    nodes.run(15.0 - written_at)
+    assert watcher.connections > 1
+    assert not watcher.has_received("news/1")
+
+
+def test_a_node_that_finds_the_log_shortened_sends_its_clients_away(nodes: EngineSet) -> None:
+    page = Page(nodes, 2)
+    ask(nodes, "set news/1 1")
+    nodes.run(1.0)
+    run_outage(nodes, 15.0)
+    nodes.entries.forget(1)
+    nodes.engine.is_away = False
+    nodes.until(lambda: page.has_received('"ended"'), limit=10.0)
+    assert not page.has_received('resumed",')
