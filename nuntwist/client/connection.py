@@ -42,14 +42,15 @@ from nuntwist.client.health import (
     BalancerWatchdog,
     CancellableCall,
     HealthCheck,
-    HealthHost,
     OutageWatchdog,
     ResponseWatchdog,
+    RestartDetector,
 )
 from nuntwist.client.presence import EphemeralKeys
 from nuntwist.client.proxy import Proxy, proxy_for
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind, Requests, RequestState
 from nuntwist.client.state import Subscription, SubscriptionState
+from nuntwist.client.tokens import TokenHost, TokenSource
 from nuntwist.client.values import Body, Envelope, parse
 
 TICK_SECONDS: Final = 5.0
@@ -162,7 +163,7 @@ def websocket_url(url: str) -> str:
     return f"{_SCHEMES[parts.scheme]}://{parts.netloc}{path}/v1/ws"
 
 
-class Host(HealthHost, HttpHost, Protocol):
+class Host(TokenHost, HttpHost, Protocol):
     """The I/O and the timers that a :class:`ReconnectingSession` needs from asyncio or Twisted."""
 
     def open(self, url: str) -> None:
@@ -178,9 +179,6 @@ class Host(HealthHost, HttpHost, Protocol):
         :param is_final: whether to close with code 1000, which makes the node remove the session's
             ephemeral keys at once.
         """
-
-    def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
-        """Call the application's ``get_token``; later pass its result or exception to ``reply``."""
 
 
 def wait_for(
@@ -275,12 +273,17 @@ class ReconnectingSession:
         self.presence = EphemeralKeys(self.requests, host.seconds)
         self.state = SubscriptionState(self.requests, self._watch_refused, self._set_online)
         self._http = HttpPool(host)
+        self._tokens = TokenSource(
+            host, self._rng, settings.token, settings.get_token, self._log_in
+        )
+        self._restart = RestartDetector(host, self._skip_back_off)
         self._url = ""
         self._attempts = 0  # Counts the attempts to connect, and so selects the next URL.
         self._failures = 0  # The connections that have failed since the session was last online.
         self._unreachable = 0  # The consecutive attempts that have opened no WebSocket.
         self._quiet_ticks = 0  # The ticks since the node last sent anything.
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
+        self._needs_token = False  # Whether this attempt to connect has no token yet.
         self._is_open = False  # Whether the WebSocket is open.
         self._is_ready = False  # Whether a login has succeeded on this WebSocket.
         self._is_logging_in = False
@@ -408,6 +411,8 @@ class ReconnectingSession:
     def _timeout(self) -> Timeout:
         if self.requests.is_paused and self._is_ready:
             return Timeout("the call has timed out while the writes wait for a rate limit")
+        if self._needs_token:
+            return Timeout("the call has timed out while the client waits for get_token")
         reason = f" ({self.problem})" if self.problem and self.status != "online" else ""
         return Timeout(f"no response from {self._url} in time{reason}")
 
@@ -453,7 +458,7 @@ class ReconnectingSession:
         self._is_open = True
         self._unreachable = 0
         self._quiet_ticks = 0
-        self._fetch_token()
+        self._log_in()
 
     def received(self, text: bytes) -> None:
         """Called with each message from the node."""
@@ -482,7 +487,8 @@ class ReconnectingSession:
         elif body.event == "resumed":
             self._end_outage()
         elif body.event == "token-expiring" and self.settings.get_token is not None:
-            self._fetch_token()
+            seconds = body.text or ""
+            self._tokens.renew(float(seconds) if seconds.isdecimal() else 0.0)
         elif body.event != "receiving" and self.settings.on_event is not None:
             self.settings.on_event(body.event, body.text or "")
 
@@ -512,8 +518,9 @@ class ReconnectingSession:
         """
         if self.error is not None:
             return
-        self._unreachable += not (self._is_open or is_reachable)
-        may_be_restarting = not self._is_open and self._failures < RESTART_ATTEMPTS
+        was_opening = not (self._is_open or self._needs_token)
+        self._unreachable += was_opening and not is_reachable
+        may_be_restarting = was_opening and self._failures < RESTART_ATTEMPTS
         limit = RESTART_DELAY if may_be_restarting else MAX_DELAY
         self.problem = f"{self._url}: {reason}"
         self._disconnect(is_final=False)
@@ -540,7 +547,7 @@ class ReconnectingSession:
                         self._pause_writes(wait / 1000)
                     self._send_waiting()
                     return
-            elif may_retry:
+            elif may_retry and not self._is_renewal(message.id):
                 if isinstance(outcome, Unavailable):
                     self.requests.not_done(message.id)
                 if self._outage is None:
@@ -561,6 +568,9 @@ class ReconnectingSession:
             outcome = OutcomeUnknown(f"the write may have been done: {outcome}")
         request.reply(Body() if outcome is None else outcome)
         self._send_waiting()
+
+    def _is_renewal(self, request_id: int | None) -> bool:
+        return self._is_ready and self.requests.method_of(request_id) == "login"
 
     # -- an outage of the node's engine --------------------------------------------------------
 
@@ -607,8 +617,28 @@ class ReconnectingSession:
     # -- connecting ----------------------------------------------------------------------------
 
     def _open(self) -> None:
+        """Get a token, and then open a WebSocket. In the other order, a slow ``get_token`` would
+        use up the time that the node allows for the login."""
+        self._timer = None
+        self._restart.stop()
         urls = self.settings.urls
         self._url = urls[self._attempts % len(urls)]
+        self._needs_token = True
+        self._tokens.fetch(self._dial, self._token_failed)
+
+    def _token_failed(self, error: NuntwistError) -> None:
+        self._login_failed(error)
+        if self.error is None:
+            # The issuer of tokens may be down together with the node, and return with it.
+            self._restart.start(websocket_url(self._url))
+
+    def _skip_back_off(self) -> None:
+        self._disconnect(is_final=False)
+        self._open()
+
+    def _dial(self) -> None:
+        self._needs_token = False
+        urls = self.settings.urls
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)
         if len(urls) == 1:
             self._balancer.start()
@@ -674,21 +704,8 @@ class ReconnectingSession:
             return PROBE_TICKS
         return min(PROBE_TICKS, 1 + self._failures // len(urls))
 
-    def _fetch_token(self) -> None:
-        get_token = self.settings.get_token
-        if get_token is None:
-            self._log_in(self._generation, self.settings.token)
-        else:
-            self._host.fetch_token(get_token, partial(self._log_in, self._generation))
-
-    def _log_in(self, generation: int, token: object) -> None:
-        if generation != self._generation:
-            return
-        if not isinstance(token, str | None):
-            # Report only the type, because bytes or an HTTP response may contain the token.
-            what = repr(token) if isinstance(token, Exception) else type(token).__name__
-            self._login_failed(Unauthorized(f"a token must be a str, but there was {what}"))
-            return
+    def _log_in(self) -> None:
+        token = self._tokens.take()
         params = {"database": self.settings.database, "session": self._session}
         # Prefer the latest anonymous token: the node reissues it when the database token changes.
         if self.anonymous_token and (not token or self.settings.get_token is None):
@@ -740,7 +757,7 @@ class ReconnectingSession:
 
     def _login_failed(self, error: NuntwistError) -> None:
         if self._is_ready:
-            # A token refresh failed. The old token stays valid; its expiry causes a reconnect.
+            self._tokens.retry_renewal()
             return
         # If the initial ``connect`` call is still waiting, it raises the refusal. After that, keep
         # retrying: the database may be restored or be given access rules, or ``get_token`` may
@@ -786,6 +803,9 @@ class ReconnectingSession:
         self._cancel_slow_open()
         self._watchdog.stop()
         self._stop_outage_watchdog()
+        self._restart.stop()
+        self._tokens.cancel()
+        self._needs_token = False
         self._is_alive = False
         self._generation += 1
         self._is_open = False

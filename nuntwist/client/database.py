@@ -90,7 +90,7 @@ class Login(Transport, total=False):
 
     :ivar token: the database's token or a signed token (a JWT). If ``user`` is given, it is that
         user's token, or the admin's password. Without a token, the client is an anonymous visitor.
-    :ivar get_token: returns a token. It is called for each connection, and before a signed token
+    :ivar get_token: returns a token. It is called before each connection, and before a signed token
         expires. It may return an awaitable, and may block except under Twisted.
     :ivar on_status: is called with each new status, in the thread of the connection.
     """

@@ -46,6 +46,8 @@ READY_SECONDS: Final = 8.0
 and the end of an outage up to 7 seconds apart."""
 CONFIRMATIONS: Final = 3
 """The check after that time has this many attempts, since one may reach a node that is cut off."""
+RESTART_CHECK_SECONDS: Final = 1.0
+"""The time between two checks of a ``RestartDetector``."""
 MAX_HEAD_BYTES: Final = 16 << 10
 """A health check fails if the headers of its response are longer."""
 _NODE_HEADER: Final = re.compile(rb"\r\nnuntwist-node: *(\w+)", re.IGNORECASE)
@@ -105,6 +107,39 @@ class HealthHost(Protocol):
     def check_health(self, url: str, check: HealthCheck) -> None:
         """Run a health check on a connection of its own. Abandon it after ``HEALTH_SECONDS``, or
         when the WebSocket is closed."""
+
+
+class RestartDetector:
+    """Notices that a node is back, for a client that has no token and so opens no WebSocket.
+
+    :param on_restart: called if the node fails the first health check, and passes a later one.
+    """
+
+    def __init__(self, host: HealthHost, on_restart: Callable[[], None]) -> None:
+        self._host = host
+        self._on_restart = on_restart
+        self._timer: CancellableCall | None = None
+
+    def start(self, url: str) -> None:
+        """Check the node with this WebSocket address until it responds."""
+        self._check(url, was_down=False)
+
+    def stop(self) -> None:
+        """Send no further checks, and ignore those in flight."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _check(self, url: str, was_down: bool) -> None:
+        check_again = partial(self._check, url, was_down=True)
+        self._timer = self._host.call_later(RESTART_CHECK_SECONDS, check_again)
+        self._host.check_health(url, HealthCheck(url, partial(self._on_alive, was_down)))
+
+    def _on_alive(self, was_down: bool, _node: str) -> None:
+        is_running = self._timer is not None
+        self.stop()
+        if is_running and was_down:
+            self._on_restart()
 
 
 class ResponseWatchdog:

@@ -353,6 +353,11 @@ class Requests:
                 self._max_in_flight = min(MAX_IN_FLIGHT, self._max_in_flight + 1)
         return request
 
+    def method_of(self, request_id: int | None) -> str | None:
+        """Return the method of a request in flight; None if there is no such request."""
+        request = self._sent.get(request_id or 0)
+        return None if request is None else request.method
+
     def postpone(self, request_id: int | None, may_retry: bool) -> bool:
         """Put a write that a rate limit has refused back into the queue.
 

@@ -18,9 +18,13 @@ import { connect, NuntwistError } from "./nuntwist.js";
 
 /** @type {AccountState} */
 const LOADING = { status: "loading", email: null, name: null, picture: null };
-/** A token is renewed this long before it expires, so that a new one is ready when the node needs
- * it. */
-const RENEW_MS = 75_000;
+/** A reconnect reuses a token that is valid for this much longer, so that a crowd that has lost its
+ * node does not also queue for tokens. So does a paused session, which spares the accounts server
+ * during an outage of PostgreSQL. */
+const LOGIN_MS = 30_000;
+/** While logins are refused, as after a change of the signing key, a token is replaced at this
+ * age. */
+const REFUSED_MS = 30_000;
 const TIMEOUT_MS = 20_000;
 /** A reconnect waits this long for a renewal, which a load balancer may have sent to a lost
  * instance. It then uses the old token, if that is still valid. */
@@ -110,7 +114,10 @@ export class Accounts {
    *   name?: string | null, picture?: string | null,
    *   previous?: {token: string, user: string}} | undefined} */
   #grant;
+  #issued = 0;
   #expires = 0;
+  /** The request for a token that is in flight. @type {Promise<void> | undefined} */
+  #renewal;
   #settings;
   /** The user of the last visit, whom the database assumes until its first login. */
   #initialUser;
@@ -176,19 +183,19 @@ export class Accounts {
     return () => void this.#listeners.delete(listener);
   };
 
-  /** Return a valid token, for example for a REST request. The last token is reused until shortly
-   * before it expires, so a reconnect usually does not contact the accounts server. The promise is
-   * rejected if no valid token can be obtained.
+  /** Return a valid token, for example for a REST request. The last token is reused for half of its
+   * lifetime, and for longer by a reconnect. The promise is rejected if no valid token can be
+   * obtained.
    * @type {() => Promise<string>} */
   getToken = async () => {
     // A phone reaches `nun-db dev --lan` at an IP address, without HTTPS and so without locks.
     const isAddress = /^[\d.]+$/.test(globalThis.location?.hostname);
     if (!globalThis.isSecureContext && !isAddress)
       throw new Error("Accounts need HTTPS or localhost.");
-    if (Date.now() > this.#expires - RENEW_MS) {
+    if (Date.now() > this.#reuseUntil()) {
       try {
-        // Without the lock, two tabs that open at once would each create a guest user.
-        const renewal = navigator.locks?.request("accounts", () => this.#renew()) ?? this.#renew();
+        this.#renewal ??= this.#renewWithLock();
+        const renewal = this.#renewal;
         const delay = new Promise((resolve) => setTimeout(resolve, RECONNECT_WAIT_MS));
         await Promise.race([renewal, delay]);
         if (this.#db.status === "online" || Date.now() > this.#expires) await renewal;
@@ -215,10 +222,28 @@ export class Accounts {
     location.reload();
   };
 
+  /** Return until when the last token is reused, as `Date.now()` counts. */
+  #reuseUntil() {
+    // A node asks for a renewal only in the second half of a token's lifetime.
+    const halfway = (this.#issued + this.#expires) / 2;
+    if (this.#db.status === "online") return halfway;
+    if (this.#db.problem === "login_refused") return Math.min(halfway, this.#issued + REFUSED_MS);
+    return Math.max(halfway, this.#expires - LOGIN_MS);
+  }
+
+  #renewWithLock() {
+    // Without the lock, two tabs that open at once would each create a guest user.
+    const renewal = navigator.locks?.request("accounts", () => this.#renew()) ?? this.#renew();
+    return renewal.finally(() => {
+      this.#renewal = undefined;
+    });
+  }
+
   async #renew() {
     const asked = Date.now();
     const grant = await post("/accounts/token");
     this.#grant = grant;
+    this.#issued = asked;
     this.#expires = asked + grant.expires_in * 1000;
     const account = localStorage.getItem(ACCOUNT_ITEM);
     const [signer = ""] = grant.token.split(".");

@@ -5,7 +5,7 @@ import { BalancerWatchdog, fetchHead, OutageWatchdog, SLOW_OPEN_MS, Watchdog } f
 import { kindOf } from "./users.js";
 import { decode, encode, publicName, random } from "./values.js";
 
-/** @import { Problem, Settings, Status } from "./nuntwist.js" */
+/** @import { Problem, Settings, Status, Token } from "./nuntwist.js" */
 /** @import { Login, Users } from "./users.js" */
 /** The callbacks of a connection.
  * @typedef {object} ConnectionEvents
@@ -54,6 +54,12 @@ const MISSING_MS = 5_000;
  * with each failed WebSocket up to LAST_PROBING_MS. */
 const FIRST_PROBING_MS = 1000;
 const LAST_PROBING_MS = 70_000;
+/** A token that no login has used serves further connection attempts for this time. */
+const KEEP_TOKEN_MS = 10_000;
+/** The back-off of a renewal starts at FIRST_RENEWAL_MS, and doubles. Near the expiry it shrinks to
+ * a quarter of the remaining time, but not below MIN_RENEWAL_MS. */
+const FIRST_RENEWAL_MS = 4_000;
+const MIN_RENEWAL_MS = 2_000;
 /** The close code with which a full or overloaded node refuses a WebSocket. */
 const TRY_AGAIN_LATER = 4013;
 
@@ -89,9 +95,16 @@ export class Connection {
   #users;
   /** Whether a login is in flight. Writes wait for it, because it may return another user. */
   #isLoggingIn = false;
-  /** Whether the application has supplied the token. Even if that token is an anonymous one, it is
-   * independent of the anonymous user that the browser stores. */
-  #isTokenGiven = false;
+  /** The token that the application has supplied for this socket. Even if that is an anonymous one,
+   * it is independent of the anonymous user that the browser stores. @type {Token} */
+  #given;
+  /** When `getToken` has returned that token; undefined once a login has used it.
+   * @type {number | undefined} */
+  #fetchedAt;
+  /** Whether `getToken` has failed in the last attempt to connect. */
+  #lacksToken = false;
+  /** The timeout of `getToken`, or the back-off of a renewal. @type {any} */
+  #tokenTimer;
   /** The token of the login on this socket: undefined before the login, and empty unless it is a
    * visitor's. Any other token is a secret that a route does not need.
    * @type {string | undefined} */
@@ -104,14 +117,15 @@ export class Connection {
   #renewedAt = 0;
   #failures = 0;
   #attempts = 0;
-  /** The address of the latest socket. */
+  /** The address of the latest attempt to connect. */
   #address = "";
-  /** The addresses whose last WebSocket has not opened. Each has a period during which, in Firefox,
-   * an HTTP probe must succeed before the next WebSocket is tried. @type {Map<string, {since:
-   * number, duration: number}>} */
+  /** The addresses whose last WebSocket has not opened. Each has a period during which, in Firefox
+   * or without a token, an HTTP probe must succeed before the next attempt.
+   * @type {Map<string, {since: number, duration: number}>} */
   #unreachable = new Map();
-  /** The HTTP probe in flight. @type {Promise<number> | undefined} */
-  #probing;
+  /** The HTTP probe or the token for which the next socket waits.
+   * @type {Promise<unknown> | undefined} */
+  #preparing;
   /** The error message of the last failed login, kept so that a repeated error is logged only
    * once. */
   #loginFailure = "";
@@ -143,6 +157,7 @@ export class Connection {
   constructor(settings, users, assumed, events) {
     if (assumed) this.assume(assumed);
     this.#settings = settings;
+    this.#given = settings.token;
     this.secret = this.random();
     this.id = publicName(this.secret);
     this.#users = users;
@@ -153,12 +168,12 @@ export class Connection {
     }
     // If two tabs each stored a new anonymous user, the tab that was overwritten logs in again.
     this.on("storage", () => {
-      const isAnonymous = this.isReady && !this.#isTokenGiven && this.user?.startsWith("anon:");
+      const isAnonymous = this.isReady && !this.#given && this.user?.startsWith("anon:");
       if (isAnonymous && users.readToken() !== users.ownToken) this.reconnect();
     });
     // When the network comes back, restart a connection attempt that is in progress. It began on
     // the previous network, and may hang until its timeout.
-    this.on("online", () => this.socket?.readyState === 0 && this.reconnect());
+    this.on("online", () => (this.#preparing || this.socket?.readyState === 0) && this.reconnect());
     for (const type of ["online", "offline", "visibilitychange"]) this.on(type, () => this.#wake());
     // Prefer to disconnect on `freeze`. It comes after `pagehide`, so writes that the application
     // makes in a `pagehide` listener are still sent.
@@ -307,9 +322,9 @@ export class Connection {
   }
 
   /** Try the next URL. Firefox delays a WebSocket by up to a minute after repeated failures (RFC
-   * 6455, section 7.2.3), so in Firefox an HTTP probe first checks that the node is up. A security
-   * policy or a proxy may block the probe, so failed probes postpone the WebSocket only for a
-   * limited time. */
+   * 6455, section 7.2.3), so in Firefox an HTTP probe first checks that the node is up. The probe
+   * also spares a `getToken` that fails while the node is down. A security policy or a proxy may
+   * block the probe, so failed probes postpone the attempt only for a limited time. */
   #open() {
     clearTimeout(this.#retry);
     this.#retry = undefined;
@@ -317,25 +332,99 @@ export class Connection {
     const address = url[this.#attempts++ % url.length];
     const period = this.#unreachable.get(address);
     const isFirefox = globalThis.navigator?.userAgent?.includes("Firefox/");
-    const needsProbe = isFirefox && period && performance.now() < period.since + period.duration;
-    if (!needsProbe) return this.#dial(address);
+    const hasFailed = period && performance.now() < period.since + period.duration;
+    const needsProbe = hasFailed && (isFirefox || this.#lacksToken);
+    if (!needsProbe) return this.#attempt(address);
     const probing = probeScript(address);
-    this.#probing = probing;
+    this.#preparing = probing;
     probing.then((status) => {
-      if (probing !== this.#probing) return;
-      if (status < 500) this.#dial(address);
+      if (probing !== this.#preparing) return;
+      if (status < 500) this.#attempt(address);
       else this.reconnect();
     });
   }
 
-  /** Open a WebSocket. @param {string} address */
-  #dial(address) {
+  /** Get a token if necessary, and then open a WebSocket. In the other order, a slow `getToken`
+   * would use up the time that the node allows for the login. @param {string} address */
+  #attempt(address) {
     this.#address = address;
     // A chunk that was aborted at the disconnect could be retried at the old address.
     for (const chunk of this.#chunks) chunk.abort();
     const last = this.#unreachable.get(address);
     const duration = last ? Math.min(LAST_PROBING_MS, 2 * last.duration) : FIRST_PROBING_MS;
     this.#unreachable.set(address, { since: performance.now(), duration });
+    const hasToken = Math.abs(Date.now() - (this.#fetchedAt ?? -Infinity)) < KEEP_TOKEN_MS;
+    if (hasToken || !this.#settings.getToken) this.#dial(address);
+    else this.#awaitToken(address);
+  }
+
+  /** Open a WebSocket when `getToken` returns. If it is slow or fails, an HTTP probe finds out
+   * whether the node is down too. @param {string} address */
+  async #awaitToken(address) {
+    const fetching = this.#fetchToken();
+    this.#preparing = fetching;
+    const isCurrent = () => fetching === this.#preparing;
+    const isDown = async () => isCurrent() && (await probeScript(address)) >= 500;
+    // An offline page must not wait for a `getToken` that keeps retrying.
+    const patience = globalThis.navigator?.onLine === false ? 0 : SLOW_OPEN_MS;
+    this.#slowOpen = setTimeout(async () => {
+      if ((await isDown()) && isCurrent()) this.#events.onStatus("offline", "unreachable");
+    }, patience);
+    try {
+      const token = await fetching;
+      if (!isCurrent()) return;
+      clearTimeout(this.#slowOpen);
+      this.#given = token;
+      this.#fetchedAt = Date.now();
+      this.#lacksToken = false;
+    } catch (error) {
+      const isUnreachable = await isDown();
+      if (!isCurrent()) return;
+      this.#lacksToken = true;
+      if (!isUnreachable) this.#unreachable.delete(address);
+      return this.#failLogin(error);
+    }
+    this.#dial(address);
+  }
+
+  /** Call `getToken`, with a timeout. @returns {Promise<Token>} */
+  #fetchToken() {
+    const { getToken } = this.#settings;
+    return new Promise((resolve, reject) => {
+      clearTimeout(this.#tokenTimer);
+      this.#tokenTimer = setTimeout(() => reject(new Error("getToken has timed out")), SILENCE_MS);
+      // The function may use the database, so `connect` must return first.
+      Promise.resolve()
+        .then(() => (this.ended ? undefined : getToken?.()))
+        .then(resolve, reject);
+    });
+  }
+
+  /** Log in with a new token, and repeat that after a failure. The old token's expiry ends the
+   * connection, and so the attempts.
+   * @param {number} expires when the old token expires, as `Date.now()` counts
+   * @param {number} [backOff] in milliseconds */
+  async #renew(expires, backOff = FIRST_RENEWAL_MS) {
+    const { socket } = this;
+    try {
+      const token = await this.#fetchToken();
+      // Many providers return their cached token until shortly before it expires.
+      if (token !== this.#given) return await this.#sendToken(socket, token);
+    } catch {
+      // The old token is still valid. If it expires, the reconnect reports the error.
+    } finally {
+      this.#events.onRenewal();
+    }
+    if (socket !== this.socket) return;
+    const most = Math.min(backOff, Math.max(MIN_RENEWAL_MS, (expires - Date.now()) / 4));
+    const delay = (most * (1 + Math.random())) / 2;
+    clearTimeout(this.#tokenTimer);
+    this.#tokenTimer = setTimeout(() => this.#renew(expires, 2 * backOff), delay);
+  }
+
+  /** Open a WebSocket. @param {string} address */
+  #dial(address) {
+    this.#preparing = undefined;
     const { database, url } = this.#settings;
     // The node ignores the query string; a proxy can use it to route to a replica set.
     const query = `?database=${encodeURIComponent(database)}`;
@@ -427,6 +516,7 @@ export class Connection {
    * node would keep the page's ephemeral keys. */
   #freeze() {
     this.#isFrozen = true;
+    this.#fetchedAt = undefined;
     this.#disconnect(1000);
     this.#events.onStatus("offline");
   }
@@ -484,16 +574,15 @@ export class Connection {
   }
 
   /** Log in with the application's token, or else as the anonymous user of the browser.
-   * @param {WebSocket} socket */
-  async #sendToken(socket) {
+   * @param {WebSocket | undefined} socket @param {Token} given */
+  async #sendToken(socket, given) {
     const { database, user, getToken } = this.#settings;
-    const given = getToken ? await getToken() : this.#settings.token;
     await (given ? this.#users.loading : this.#users.refresh());
     if (socket !== this.socket) throw new Error("the connection was lost meanwhile");
-    this.#isTokenGiven = !!given;
     // Prefer the latest anonymous token: the node reissues it when the database token changes.
     const reissued = given && !getToken && this.login?.token;
     const token = reissued || given || this.#users.readToken();
+    this.#fetchedAt = undefined;
     this.#isLoggingIn = true;
     try {
       const params = { database, token, user, session: this.secret, client: "pause" };
@@ -516,6 +605,7 @@ export class Connection {
       if (this.user !== undefined && login.user !== this.user) return this.#events.onOtherUser();
       this.user = login.user;
       this.login = response;
+      this.#given = given;
       this.retryToken = response.retry_token;
       this.#renewedAt = Date.now();
       this.#token = (response.roles && (response.token ?? token)) ?? "";
@@ -530,7 +620,7 @@ export class Connection {
   async #login(socket) {
     this.#resetIdleTimer();
     try {
-      await this.#sendToken(socket);
+      await this.#sendToken(socket, this.#given);
     } catch (/** @type {any} */ error) {
       if (socket === this.socket) this.#failLogin(error);
       return;
@@ -582,27 +672,21 @@ export class Connection {
     const { id, method, params, result, error } = message;
     this.#watchdog?.received(id != null);
     this.#resetIdleTimer();
-    if (error?.data.retry && error.data.kind === "rate_limited") {
+    // A refused renewal has its own retries, which keep the connection.
+    const isRenewal = this.isReady && `${id}`.startsWith("login");
+    const mayRetry = error?.data.retry && !isRenewal;
+    if (mayRetry && error.data.kind === "rate_limited") {
       return this.#events.onNotDone(id, error.data.retry_after_ms);
     }
-    if (error?.data.retry && error.data.kind === "unavailable") this.#events.onNotDone(id);
-    const isUnavailable = (error?.data.retry && !this.isPaused) || params?.reason === "no primary";
+    if (mayRetry && error.data.kind === "unavailable") this.#events.onNotDone(id);
+    const isUnavailable = (mayRetry && !this.isPaused) || params?.reason === "no primary";
     if (isUnavailable) return this.reconnect(0, "unavailable");
     // The rights have changed, or the token has expired.
     if (method === "ended") return this.reconnect();
     if (params?.event === "paused") return this.#pause(params.text * 1000);
     if (params?.event === "resumed") return this.#endPause();
-    if (
-      method === "event" &&
-      params.event === "token-expiring" &&
-      this.socket &&
-      this.#settings.getToken
-    ) {
-      // Log in again with a fresh token. A failure can be ignored: the old token then expires, and
-      // the reconnect calls `getToken` again.
-      return void this.#sendToken(this.socket)
-        .catch(() => {})
-        .then(this.#events.onRenewal);
+    if (params?.event === "token-expiring" && this.#settings.getToken) {
+      return void this.#renew(Date.now() + (params.text ?? 0) * 1000);
     }
     this.#renewRetryToken(message);
     const asked = this.#asked.get(id);
@@ -634,6 +718,7 @@ export class Connection {
     this.#outage?.stop();
     this.#outage = undefined;
     this.#hasCaughtUp = false;
+    clearTimeout(this.#tokenTimer);
     clearTimeout(this.#slowOpen);
     clearTimeout(this.#silence);
     clearTimeout(this.#retry);
@@ -643,7 +728,7 @@ export class Connection {
     this.isReady = false;
     this.#token = undefined;
     this.#isLoggingIn = false;
-    this.#probing = undefined;
+    this.#preparing = undefined;
     this.#asked.clear();
     this.#events.onDisconnect();
     socket?.close(code);

@@ -43,9 +43,9 @@ export declare class Accounts<Schema = unknown> {
      * function that unsubscribes. In React, use the hook `useAccount`.
      * @type {(listener: (email: string | null, state: AccountState) => void) => () => void} */
     subscribe: (listener: (email: string | null, state: AccountState) => void) => () => void;
-    /** Return a valid token, for example for a REST request. The last token is reused until shortly
-     * before it expires, so a reconnect usually does not contact the accounts server. The promise is
-     * rejected if no valid token can be obtained.
+    /** Return a valid token, for example for a REST request. The last token is reused for half of its
+     * lifetime, and for longer by a reconnect. The promise is rejected if no valid token can be
+     * obtained.
      * @type {() => Promise<string>} */
     getToken: () => Promise<string>;
     /** Delete the account or the guest, and reload the page as a new guest. The accounts server first

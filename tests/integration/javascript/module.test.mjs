@@ -486,9 +486,10 @@ const hold = (socket) => {
 };
 /** Open a client that can go offline. `leave` disconnects it, and returns a function to
  * reconnect. */
-const commuter = (settings) => {
+const commuter = async (settings) => {
   let network;
   const page = open({ getToken: async () => (await network, "board-token"), ...settings });
+  await turn();
   const socket = sockets.at(-1);
   const leave = async () => {
     let back;
@@ -501,7 +502,7 @@ const commuter = (settings) => {
 };
 
 test("a client sees its offline writes, and their confirmation changes nothing", async () => {
-  const { page, leave } = commuter(), counts = [];
+  const { page, leave } = await commuter(), counts = [];
   await page.transaction([{ key: "own/b", value: { x: 1 } }, { key: "own/c", value: 1 }, { key: "own/d", value: 0 }]);
   const states = await record(page, "own/*"), back = await leave();
   page.onpending = (count) => counts.push(count);
@@ -557,7 +558,7 @@ test("an increment is counted once when its change arrives before its response",
 });
 
 test("an increment is counted once after a reconnect, and by a watch that begins later", async () => {
-  const { page, socket, leave } = commuter(), states = await record(page, "recount");
+  const { page, socket, leave } = await commuter(), states = await record(page, "recount");
   const { held, next } = hold(socket), sum = page.increment("recount", 5);
   await until(() => held.length === 2);
   await next();
@@ -581,7 +582,7 @@ test("a pending merge is applied on top of the changes of other clients", async 
 });
 
 test("update starts from the value that the client shows, and retries from the node's value", async () => {
-  const { page, leave } = commuter(), states = await record(page, "seen"), back = await leave(), given = [];
+  const { page, leave } = await commuter(), states = await record(page, "seen"), back = await leave(), given = [];
   const append = (item) => page.update("seen", (list) => (given.push(list.join("")), [...list, item]));
   const writes = [page.set("seen", ["a"]), append("b"), append("c")];
   await turn();
@@ -590,7 +591,7 @@ test("update starts from the value that the client shows, and retries from the n
   await Promise.all(writes);
   assert.deepEqual([states.length, given, await page.get("seen")], [2, ["a", "ab"], ["a", "b", "c"]]);
 
-  const second = commuter(), seen = await record(second.page, "seen"), again = await second.leave();
+  const second = await commuter(), seen = await record(second.page, "seen"), again = await second.leave();
   const update = second.page.update("seen", (list) => [...list, "mine"]);
   await page.set("seen", ["theirs"]);
   again();
@@ -607,7 +608,7 @@ test("a write that overtakes an update stays visible", async () => {
 });
 
 test("a pending write is sorted into a live query, and its confirmation changes nothing", async () => {
-  const { page, leave } = commuter();
+  const { page, leave } = await commuter();
   await page.transaction([1, 2, 3, 4].map((value) => ({ key: `rank/${value}`, value })));
   const states = await record(page, "rank/*", { order_by: ".", limit: 3 });
   await page.set("rank/1", 2.5);

@@ -8,12 +8,13 @@ import { connect } from "../../../nuntwist/web/nuntwist.js";
 Math.random = () => 0.5;
 
 /** Connect to nodes whose WebSockets all fail. `page.respond` returns the response to a probe. */
-function outage(t, respond, { userAgent = "Firefox/140.0", url = "https://a/prefix" } = {}) {
+function outage(t, respond, { userAgent = "Firefox/140.0", url = "https://a/prefix", onLine, getToken } = {}) {
   const page = { respond, dialled: [], probed: [] };
   let now = 0;
   t.mock.timers.enable({ apis: ["setTimeout"] });
   t.mock.method(performance, "now", () => now);
-  Object.defineProperty(globalThis, "navigator", { value: { userAgent }, configurable: true });
+  t.mock.method(Date, "now", () => 1e12 + now);
+  Object.defineProperty(globalThis, "navigator", { value: { userAgent, onLine }, configurable: true });
   globalThis.fetch = async (address) => {
     page.probed.push(address);
     return page.respond();
@@ -34,7 +35,7 @@ function outage(t, respond, { userAgent = "Firefox/140.0", url = "https://a/pref
     }
     return page.dialled;
   };
-  page.db = connect({ url, database: "board" });
+  page.db = connect({ url, database: "board", getToken });
   t.after(() => page.db.close());
   return page;
 }
@@ -144,7 +145,34 @@ test("an upload waits for a slow node, until the database is closed", async (t) 
   assert.equal(page.outcome, "closed");
 });
 
-test("a reconnect uses a valid token of the accounts server while its renewal hangs", async (t) => {
+test("a token that fails together with its node is fetched rarely, but right after the restart", async (t) => {
+  const getToken = t.mock.fn(blocked);
+  const page = outage(t, blocked, { userAgent: "Chrome/140.0", getToken });
+  assert.deepEqual(await page.wait(40), []);
+  assert.equal(page.db.problem, "unreachable");
+  assert.ok(getToken.mock.callCount() <= 6);
+  getToken.mock.mockImplementation(() => "token");
+  page.respond = () => ({ status: 200 });
+  assert.ok((await page.wait(1)).length);
+});
+
+test("a token that fails while the node is up has the long back-off", async (t) => {
+  t.mock.method(console, "error", () => {});
+  const getToken = t.mock.fn(blocked);
+  const page = outage(t, () => ({ status: 200 }), { getToken });
+  assert.deepEqual(await page.wait(40), []);
+  assert.equal(page.db.problem, "no_token");
+  assert.ok(getToken.mock.callCount() <= 12);
+});
+
+test("a page without a network is offline at once, although its token hangs", async (t) => {
+  const page = outage(t, blocked, { onLine: false, getToken: () => new Promise(() => {}) });
+  await page.wait(0.25);
+  assert.deepEqual([page.db.status, page.db.problem], ["offline", "unreachable"]);
+});
+
+/** Return a page with `accounts`, which has a token that lasts five minutes. */
+async function pageWithToken(t) {
   const page = outage(t, blocked, { userAgent: "Chrome/140.0" });
   const browser = {
     location: { hostname: "127.0.0.1" },
@@ -160,10 +188,34 @@ test("a reconnect uses a valid token of the accounts server while its renewal ha
   }
   const accounts = new Accounts({ url: "http://a", database: "board", outbox: false });
   t.after(() => accounts.db.close());
-  const grant = { token: "old", user: "ann", expires_in: 70 };
+  const grant = { token: "old", user: "ann", expires_in: 300 };
   page.respond = () => ({ ok: true, json: async () => grant });
   await accounts.getToken();
+  return { page, accounts };
+}
+
+for (const [state, seconds] of [
+  [{ status: "online" }, 150],
+  [{ status: "offline" }, 270],
+  [{ problem: "login_refused" }, 30],
+]) {
+  test(`accounts reuse a token for ${seconds} s when ${Object.values(state)}`, async (t) => {
+    const { page, accounts } = await pageWithToken(t);
+    accounts.db.close();
+    Object.assign(accounts.db, state);
+    await page.wait(seconds);
+    await accounts.getToken();
+    assert.equal(page.probed.length, 1);
+    await page.wait(1);
+    await Promise.all([accounts.getToken(), accounts.getToken()]);
+    assert.equal(page.probed.length, 2);
+  });
+}
+
+test("a reconnect uses a valid token of the accounts server while its renewal hangs", async (t) => {
+  const { page, accounts } = await pageWithToken(t);
   page.respond = () => new Promise(() => {});
+  await page.wait(280);
   const tokens = [];
   accounts.getToken().then((token) => tokens.push(token));
   await page.wait(3);

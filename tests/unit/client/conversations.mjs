@@ -51,7 +51,13 @@ const actions = {
     timers.clear();
     probes = [];
     now = slept = 0;
-    const login = tokens ? { getToken: () => tokens.shift() } : { token: "T1" };
+    const getToken = () => {
+      const token = tokens.shift();
+      if (token === "fails") throw new Error("no token");
+      if (token === "slow") return new Promise((resolve) => setTimeout(() => resolve(token), 40_000));
+      return token;
+    };
+    const login = tokens ? { getToken } : { token: "T1" };
     db = connect({ url, database: "board", ...login });
     db.onstatus = (status) => report("status", "is", status);
   },

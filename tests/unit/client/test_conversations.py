@@ -246,7 +246,9 @@ class FakeHost:
         self.probes.append((host + path, check))
 
     def fetch_token(self, get_token: Callable[[], Any], reply: Reply) -> None:
-        self.call_later(0, lambda: reply(get_token()))
+        token = get_token()
+        outcome = OSError("no token") if token == "fails" else token
+        self.call_later(40 if token == "slow" else 0, lambda: reply(outcome))
 
 
 class FakeDriver:
