@@ -256,7 +256,8 @@ tests:
             exp_annotations:
               summary: "Requests wait for over a second on a."
               description: >-
-                The load is too high for one core. Add workers or readers; a restart does
+                The load is too high for one core. With nun-db serve on PostgreSQL, add instances
+                or raise ACCOUNTS_TOKEN_SECONDS; otherwise add workers or readers. A restart does
                 not help.
 
   - interval: 1m
@@ -293,13 +294,13 @@ tests:
               summary: "c refuses or closes connections because of a limit."
               description: >-
                 Find the client that opens them, raise NUN_MAX_CONNECTIONS or
-                NUN_MAX_CONNECTIONS_PER_ADDRESS, or add readers.
+                NUN_MAX_CONNECTIONS_PER_ADDRESS, or add instances or readers.
           - exp_labels: {job: nuntwist, instance: a, severity: warning}
             exp_annotations:
               summary: "a refuses or closes connections because of a limit."
               description: >-
                 Find the client that opens them, raise NUN_MAX_CONNECTIONS or
-                NUN_MAX_CONNECTIONS_PER_ADDRESS, or add readers.
+                NUN_MAX_CONNECTIONS_PER_ADDRESS, or add instances or readers.
 
   - interval: 1m
     input_series:

@@ -159,8 +159,9 @@ groups:
         annotations:
           summary: "Requests wait for over a second on {{ $labels.instance }}."
           description: >-
-            The load is too high for one core. Add workers or readers; a restart does not
-            help.
+            The load is too high for one core. With nun-db serve on PostgreSQL, add instances
+            or raise ACCOUNTS_TOKEN_SECONDS; otherwise add workers or readers. A restart does
+            not help.
 
       - alert: NuntwistSlowSteps
         expr: sum by (job, instance) (increase(nuntwist_slow_steps_total[10m])) > 0
@@ -197,7 +198,7 @@ groups:
           summary: "{{ $labels.instance }} refuses or closes connections because of a limit."
           description: >-
             Find the client that opens them, raise NUN_MAX_CONNECTIONS or
-            NUN_MAX_CONNECTIONS_PER_ADDRESS, or add readers.
+            NUN_MAX_CONNECTIONS_PER_ADDRESS, or add instances or readers.
 
       - alert: NuntwistDiskLow
         expr: >-

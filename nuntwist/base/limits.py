@@ -29,6 +29,8 @@ clients."""
 WARNING_PERCENT: Final = 80
 """The percentage of the memory limit from which the operator is warned."""
 _NO_LIMIT: Final = 1 << 62
+ADD_WORKERS: Final = "add workers (NUN_WORKERS) or readers"
+"""The remedy for an overloaded node that is not an instance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -253,6 +255,7 @@ class Limits:
     :ivar queued_writes: bytes of writes that wait for an engine, above which more are refused.
     :ivar resume_cache: bytes of the recent changes that are cached for clients that reconnect.
     :ivar rate_buckets: token buckets in each table of rate limits.
+    :ivar overload_advice: what the warnings about overload tell the operator to do.
     """
 
     line: int = 1 << 20
@@ -295,3 +298,4 @@ class Limits:
     queued_writes: int = 64 << 20
     resume_cache: int = 32 << 20
     rate_buckets: int = 200_000
+    overload_advice: str = ADD_WORKERS

@@ -133,6 +133,7 @@ class Scheduler:
     :param end_turn: completes the work of a turn, and returns whether work is left for the next.
     :param commit: sends the responses that are ready.
     :param resume: continues with the backlog of a session.
+    :param overload_advice: what the warnings about overload tell the operator to do.
     :ivar deadline: when the time of the current turn or slice is over; ``NO_TURN`` between turns.
     :ivar trusted_at: when a session that is exempt from CPU accounting (one with a token, or the
         admin's) was last active.
@@ -148,9 +149,11 @@ class Scheduler:
         end_turn: Callable[[], bool],
         commit: Callable[[], None],
         resume: Callable[[Session], None],
+        overload_advice: str,
     ) -> None:
         self.clock = clock
         self.turn_seconds = turn_seconds
+        self.overload_advice = overload_advice
         self.call_later = clock.callLater
         self.seconds = clock.seconds
         self.deadline = NO_TURN
@@ -609,7 +612,7 @@ class Scheduler:
         elif now >= self._warn_of_overload_at:
             self._warn_of_overload_at = math.inf
             _logger.warn(
-                "this node is overloaded, and has been for a minute: add workers (NUN_WORKERS) or"
-                " readers"
+                "this node is overloaded, and has been for a minute: {advice}",
+                advice=self.overload_advice,
             )
         self._overloaded_at = now

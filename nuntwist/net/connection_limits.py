@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from nuntwist.base.addresses import peer_name
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
+from nuntwist.base.limits import ADD_WORKERS
 from nuntwist.base.log_throttle import OTHER_REASONS, LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.net.buffer_memory import InputMemory, OutputMemory
@@ -46,8 +47,7 @@ OVERLOADED: Final = (b"503 Service Unavailable", b"the node is overloaded: try a
 _ADD_MEMORY: Final = "add memory; see NUN_TOTAL_MEMORY"
 EVENTS: Final = {
     "overload_refused": (
-        "new clients refused as more arrive than the node can admit (raise NUN_WORKERS, or add"
-        " readers)"
+        "new clients refused as more arrive than the node can admit ({overload_advice})"
     ),
     "refused_connections": (
         "connections refused as there were too many (add memory, or raise NUN_MAX_CONNECTIONS,"
@@ -64,7 +64,7 @@ EVENTS: Final = {
     "slowed": "connections slowed down to {rate:g} commands a second (NUN_COMMAND_RATE)",
     "routes_refused": (
         "requests to routes refused at a limit (raise the route's rate; if requests wait, move slow"
-        " work to a job, or raise NUN_WORKERS)"
+        " work to a job, or {overload_advice})"
     ),
     "transfers_refused": (
         "uploads and downloads refused as too many wait for the file store (check the speed of"
@@ -72,7 +72,7 @@ EVENTS: Final = {
     ),
     "accounts_failed": (
         "requests that got no response from the accounts server (check that it runs; if requests"
-        " wait, run more instances)"
+        " wait, run more instances or raise ACCOUNTS_TOKEN_SECONDS)"
     ),
     "oversized": "requests refused as they are too large",
     "misdirected": "requests refused as no route accepts them (check the sender's URL and method)",
@@ -122,6 +122,7 @@ class PolicySettings:
     :ivar socket_receive: the bytes of the kernel's receive buffer of a socket; 0 for its default.
     :ivar has_credentials: False if no admin credentials are configured, so that the well-known
         default password applies.
+    :ivar overload_advice: what the warnings about overload tell the operator to do.
     """
 
     connections: int = 0
@@ -135,6 +136,7 @@ class PolicySettings:
     socket_unsent: int = 0
     socket_receive: int = 0
     has_credentials: bool = True
+    overload_advice: str = ADD_WORKERS
 
 
 def _no_headers(name: bytes) -> None:

@@ -77,6 +77,7 @@ class Pipeline:
             self._end_turn,
             lambda: self.batches.commit(),
             self._resume,
+            limits.overload_advice,
         )
         delivery = self.delivery = Delivery(
             limits, counters, scheduler.enqueue, client_memory, clock.seconds

@@ -9,7 +9,8 @@ from typing import Any
 from twisted.internet.selectreactor import SelectReactor
 from twisted.logger import Logger
 
-from nuntwist.base.limits import OUTPUT_LIMIT, Limits, Quota
+from nuntwist.base.addresses import is_postgresql
+from nuntwist.base.limits import ADD_WORKERS, OUTPUT_LIMIT, Limits, Quota
 from nuntwist.config import NodeConfig
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import PING_SECONDS
@@ -78,6 +79,16 @@ def _allowed_files(wanted: int, may_raise: bool) -> int:
     return soft
 
 
+def overload_advice(config: NodeConfig) -> str:
+    """Return what the operator of this node should do when it is overloaded."""
+    is_instance = config.app and is_postgresql(config.oplog_url)
+    if not is_instance:
+        return ADD_WORKERS
+    if config.accounts_proxy == "on":
+        return "add instances, or raise ACCOUNTS_TOKEN_SECONDS"
+    return "add instances"
+
+
 def node_limits(config: NodeConfig, budget: MemoryBudget) -> Limits:
     """The size limits and quotas that apply to commands, watches and databases."""
     return Limits(
@@ -100,6 +111,7 @@ def node_limits(config: NodeConfig, budget: MemoryBudget) -> Limits:
         memory=budget.data,
         file_bytes=config.max_files_size,
         jobs=config.max_jobs,
+        overload_advice=overload_advice(config),
     )
 
 
@@ -113,6 +125,7 @@ def policy_settings(config: NodeConfig, budget: MemoryBudget, connections: int) 
         per_address=config.max_connections_of_one,
         ping=PING_SECONDS,
         rate=config.command_rate,
+        overload_advice=overload_advice(config),
         proxies=config.trusted_proxies,
         has_credentials=config.credentials_configured,
         input_total=budget.buffers,

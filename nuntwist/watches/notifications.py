@@ -141,8 +141,9 @@ class Notifications:
             self._has_logged_drop = True
             _logger.warn(
                 "dropped published messages, because they arrive faster than this node can send"
-                " them to its visitors; lower their rate in the rules, or add workers. The metric"
-                " messages_dropped counts further ones"
+                " them to its visitors; lower their rate in the rules, or {advice}. The metric"
+                " messages_dropped counts further ones",
+                advice=self._scheduler.overload_advice,
             )
 
     def end_turn(self) -> None:
