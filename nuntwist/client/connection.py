@@ -553,8 +553,7 @@ class ReconnectingSession:
                 if self._outage is None:
                     self.lost(str(outcome))
                     return
-                if self.requests.hold(message.id):
-                    return
+                self.requests.hold(message.id, str(outcome))
         request = self.requests.take(message.id)
         if request is None:
             return

@@ -15,7 +15,7 @@ A pending request is in one :class:`RequestState`, which changes as follows::
     QUEUED               SENT, RESENT    its turn has come (_send_in_order)
     QUEUED               SENT, EARLY     it may skip a pause (_send_during_pause)
     SENT, RESENT, EARLY  QUEUED          a rate limit has refused it (postpone)
-    SENT, RESENT, EARLY  QUEUED          the node has refused it during an outage (hold)
+    SENT, RESENT, EARLY  QUEUED          an outage has begun (hold)
     SENT, RESENT, EARLY  QUEUED          the connection is lost (lost)
 
 The JavaScript client has the same states, in nuntwist/web/requests.js.
@@ -394,32 +394,25 @@ class Requests:
         if request is not None and request.state is not RequestState.RESENT:
             request.sent_at = None
 
-    def hold(self, request_id: int | None) -> bool:
-        """Queue a request that the node has refused during an outage. The reads behind it are
-        queued too, because they must see its result.
-
-        :return: False if the request cannot be sent again.
-        """
+    def hold(self, request_id: int | None, reason: str) -> None:
+        """Queue a request that the node has refused during an outage. The requests behind it are
+        queued too, so that they cannot be answered before it."""
         request = self._sent.get(request_id or 0)
         if request is None or request.kind is RequestKind.OF_CONNECTION:
-            return False
-        if request.kind is RequestKind.UNNUMBERED and request.may_be_done:
-            return False
+            return
         request.is_held = True
-        reads = [sent for sent in self._sent.values() if sent.kind is RequestKind.READ]
-        repeated = [request, *(read for read in reads if read.place > request.place)]
-        for sent in repeated:
-            self.take(sent.id)
-        self._requeue(repeated)
-        return True
+        self.lost(reason, is_still_open=True)
 
     def make_backlog(self) -> None:
         """Mark the queued requests, so that a rate limit delays them and does not fail them."""
         for request in self._waiting:
             request.is_backlog = True
 
-    def lost(self, reason: str) -> None:
-        """Requeue the requests of a lost connection, and fail those that cannot be retried."""
+    def lost(self, reason: str, *, is_still_open: bool = False) -> None:
+        """Requeue the requests of a lost connection, and fail those that cannot be retried.
+
+        :param is_still_open: whether logins and watches will still get their responses.
+        """
         sent = self._sent
         self._sent = {}
         self._numbers = {}
@@ -430,6 +423,8 @@ class Requests:
                 unknown.append(request)
             elif request.kind is not RequestKind.OF_CONNECTION:
                 repeated.append(request)
+            elif is_still_open:
+                self._sent[request.id] = request
         self._requeue(repeated)
         self._skipping = {request: None for request in self._waiting if request.may_skip_pause}
         self.make_backlog()

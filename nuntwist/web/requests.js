@@ -14,7 +14,7 @@
 //   queued               sent, resent    it is next in the queue (`#sendInOrder`)
 //   queued               sent, early     it may skip a pause (`#sendDuringPause`)
 //   sent, resent, early  queued          a rate limit has refused it (`#postpone`)
-//   sent, resent, early  queued          the node has refused it during an outage (`#hold`)
+//   sent, resent, early  queued          an outage has begun (`#hold`)
 //   sent, resent, early  queued          the socket is lost (`lost`)
 //
 // The Python client has the same states, in nuntwist/client/requests.py.
@@ -189,7 +189,7 @@ export class Requests {
    * @param {{id: number, result?: any, error?: any}} response */
   receive({ id, result, error }) {
     const request = this.waiting.get(id);
-    if (!request || request.state === "queued") return;
+    if (!request) return;
     if (error?.data.retry) return this.#hold(request);
     const kind = error?.data.kind;
     // A write that was sent ahead of the paused writes does not fail on a rate limit. Queue it
@@ -317,13 +317,17 @@ export class Requests {
     this.send();
   }
 
-  /** Queue a request that the node has refused during an outage. The reads behind it are queued
-   * too, because they must see its result. @param {Request} request */
-  #hold(request) {
-    request.isHeld = true;
-    request.state = "queued";
-    for (const later of this.waiting.values()) {
-      if (later.id > request.id && isRead(later)) later.state = "queued";
+  /** Queue a request that the node has refused during an outage, and all those behind it. They get
+   * new ids, so that responses to their present attempts cannot settle them out of order.
+   * @param {Request} refused */
+  #hold(refused) {
+    refused.isHeld = true;
+    this.lost();
+    const queue = [...this.waiting.values()];
+    this.waiting.clear();
+    for (const request of queue) {
+      request.id = ++this.#lastId;
+      this.waiting.set(request.id, request);
     }
   }
 
