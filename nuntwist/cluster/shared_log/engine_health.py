@@ -28,6 +28,7 @@ class EngineHealth:
     :param description: names the engine in messages.
     :ivar away: why the last call has failed; None if it has succeeded.
     :ivar responded_at: when a call has last succeeded.
+    :ivar failed_at: when a call has last failed.
     """
 
     def __init__(self, description: str, counters: Counters, clock: IClock) -> None:
@@ -36,6 +37,7 @@ class EngineHealth:
         self._clock = clock
         self.away: Obstacle | None = None
         self.responded_at: float = clock.seconds()
+        self.failed_at = 0.0
         self._away_since = 0.0
         self._reasons: set[str] = set()
         self._refusal: Obstacle | None = None
@@ -53,6 +55,7 @@ class EngineHealth:
 
     def fails(self, why: str) -> None:
         """Record that a call to the engine has failed."""
+        self.failed_at = self._clock.seconds()
         if self.away is None:
             self._away_since = self._clock.seconds()
             self._counters.engine_failures += 1

@@ -138,9 +138,7 @@ class SharedLogMember:
         peers.handlers[Standing] = self._standing_received
         self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
         self.losses = Losses(engine.loss_marker, clock)
-        self._outage = OutageSessions(
-            peers, self.replica, self.standings, self.engine_health, self._accepts_writes
-        )
+        self._outage = OutageSessions(self.replica, self.engine_health, self._accepts_writes, clock)
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
         self.running = False
         self._is_stopping = False

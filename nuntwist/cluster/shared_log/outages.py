@@ -8,7 +8,7 @@ They keep their watches, hold their writes back, and check over HTTP whether ano
 
     serving ──writes are about to fail──▶ paused ──too long, or commits stall──▶ sent away
        ▲                                    │                                       │
-       └───────────── the node is ready ────┴───────────────────────────────────────┘
+       └──────────── the engine is back ────┴───────────────────────────────────────┘
 
 docs/reference/json.md describes the messages.
 """
@@ -21,11 +21,9 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.base.addresses import node_address
-from nuntwist.cluster.peers.table import Peers
+from nuntwist.base.clock import IClock
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS, EngineHealth
-from nuntwist.cluster.shared_log.standings import Standings
 from nuntwist.commit.journal import Staleness
 from nuntwist.protocol.calls.results import Paused, Resumed
 from nuntwist.sessions.session import Session
@@ -36,11 +34,15 @@ MAX_PAUSE_SECONDS: Final = 300.0
 """A pause ends after this time, because a proxy may hide the ready nodes from health checks."""
 REPEAT_SECONDS: Final = 20.0
 """The notice is repeated in place of the heartbeats, so that clients send no pings."""
+CHECKS_PER_SECOND: Final = 250
+"""The first rate of health checks from all clients of this process. Other nodes could not admit
+these clients much faster."""
 MIN_CHECK_SECONDS: Final = 2
-SLOW_CHECKS_PER_SECOND: Final = 20
-"""The rate of health checks from all clients of this process, if other nodes share the outage."""
-FAST_CHECKS_PER_SECOND: Final = 250
-"""That rate if only this node may be affected. Other nodes cannot admit clients much faster."""
+MAX_SLOWDOWN: Final = 4
+"""The rate halves with each repeated notice, down to this fraction. Clients that are still here
+have found no ready node, so all nodes probably share the outage."""
+ELECTION_SECONDS: Final = 10.0
+"""When the engine is back, the pause lasts up to this much longer, until writes can succeed."""
 _logger = Logger()
 
 
@@ -52,36 +54,35 @@ class OutageSessions:
 
     def __init__(
         self,
-        peers: Peers,
         replica: Replica,
-        standings: Standings,
         engine_health: EngineHealth,
         accepts_writes: Callable[[], bool],
+        clock: IClock,
     ) -> None:
-        self._peers = peers
-        self._clock = peers.clock
         self._replica = replica
         self._journal = replica.journal
-        self._standings = standings
         self._engine_health = engine_health
         self._accepts_writes = accepts_writes
+        self._clock = clock
         self._paused_at: float | None = None  # This stays set after the clients were sent away.
         self._notified_at = -math.inf
-        self._notified_of: tuple[int, Staleness] | None = None
+        self._was_current = False  # Whether this node was current at the last notice.
 
     def update(self) -> None:
         """Begin, continue or end the pause. Call this several times a second."""
         if self._paused_at is None:
             if self._is_pause_due() and self._can_keep_watches():
                 self._pause()
-        elif self._engine_health.away is None and self._accepts_writes():
+            return
+        duration = self._clock.seconds() - self._paused_at
+        if self._has_recovered():
             self._resume()
         elif not self._can_keep_watches():
             self.send_away("its data may have to be replaced")
-        elif self._clock.seconds() >= self._paused_at + MAX_PAUSE_SECONDS:
+        elif duration >= MAX_PAUSE_SECONDS:
             self.send_away(f"the outage has lasted {MAX_PAUSE_SECONDS:g} s")
         elif self._journal.is_paused and self._is_notice_due():
-            self._notify()
+            self._notify(duration)
 
     def send_away(self, why: str) -> None:
         """End the pause, if there is one, and with it the watches, so that clients reconnect."""
@@ -96,6 +97,17 @@ class OutageSessions:
         silence = self._clock.seconds() - self._engine_health.responded_at
         return silence >= PAUSE_AFTER_SECONDS or not self._accepts_writes()
 
+    @property
+    def _is_current(self) -> bool:
+        return self._journal.staleness is Staleness.CURRENT
+
+    def _has_recovered(self) -> bool:
+        if self._engine_health.away is not None or not self._is_current:
+            return False
+        # Watches work without writes, as when the engine is full or no node can be the primary.
+        has_waited = self._clock.seconds() >= self._engine_health.failed_at + ELECTION_SECONDS
+        return has_waited or self._accepts_writes()
+
     def _can_keep_watches(self) -> bool:
         # During a stall, a notice would queue behind the changes that are not committed.
         return self._journal.staleness is not Staleness.STARTING and not self._journal.is_stalled
@@ -108,7 +120,7 @@ class OutageSessions:
             " if another node is ready. Check the engine and the network",
             seconds=MAX_PAUSE_SECONDS,
         )
-        self._notify()
+        self._notify(duration=0.0)
 
     def _resume(self) -> None:
         self._paused_at = None
@@ -121,29 +133,18 @@ class OutageSessions:
 
     def _is_notice_due(self) -> bool:
         # A client can begin to watch until the node is cut off, so that change needs a notice too.
-        has_changed = self._notified_of != (self._check_rate(), self._journal.staleness)
-        if has_changed and self._engine_health.away is not None:
-            return True
-        return bool(self._clock.seconds() >= self._notified_at + REPEAT_SECONDS)
+        is_newly_cut_off = self._was_current and not self._is_current
+        return is_newly_cut_off or self._clock.seconds() >= self._notified_at + REPEAT_SECONDS
 
-    def _notify(self) -> None:
-        rate = self._check_rate()
+    def _notify(self, duration: float) -> None:
         self._notified_at = self._clock.seconds()
-        self._notified_of = (rate, self._journal.staleness)
+        self._was_current = self._is_current
         sessions = self._sessions()
-        notice = Paused(max(MIN_CHECK_SECONDS, len(sessions) // rate))
+        check_seconds = max(MIN_CHECK_SECONDS, len(sessions) // CHECKS_PER_SECOND)
+        slowdown = min(MAX_SLOWDOWN, 2 ** int(duration / REPEAT_SECONDS))
+        notice = Paused(check_seconds * slowdown)
         for session in sessions:
             self._replica.batches.send_notice(session, notice)
-
-    def _check_rate(self) -> int:
-        """Return the health checks per second. If this node is connected to others and none of them
-        is the primary, they have probably lost the engine too."""
-        peers = self._peers
-        nodes = {node_address(peers.address_of(process)) for process in peers.connections}
-        other_nodes = nodes - {node_address(peers.options.address)}
-        has_primary = any(standing.epoch_number for standing in self._standings.values())
-        is_shared = bool(other_nodes) and not has_primary
-        return SLOW_CHECKS_PER_SECOND if is_shared else FAST_CHECKS_PER_SECOND
 
     def _sessions(self) -> list[Session]:
         return [

@@ -570,7 +570,7 @@ class Paused(NamedTuple):
 
 
 class Resumed(NamedTuple):
-    """Notifies a paused client that this node is current and accepts writes again."""
+    """Notifies a paused client that this node has its engine again, and is current."""
 
 
 class ConflictOpened(NamedTuple):

@@ -168,25 +168,32 @@ def test_a_node_that_misses_the_last_write_and_recovers_late_keeps_its_clients(
     assert all(page.has_received("news/1") and page.connections == 1 for page in pages)
 
 
-@pytest.mark.parametrize("place", [1, 2])
-def test_a_client_leaves_a_node_that_alone_has_lost_the_engine(
-    nodes: EngineSet, place: int
+@pytest.mark.parametrize("cut", [(1,), (2,), (2, 1)])
+def test_a_client_moves_to_a_node_that_still_has_the_engine(
+    nodes: EngineSet, cut: tuple[int, ...]
 ) -> None:
-    page = Page(nodes, place, 3)
-    nodes.engine.cut.add(place)
+    page = Page(nodes, cut[0], 3)
+    nodes.engine.cut.update(cut)
     nodes.until(lambda: page.place == 3 and page.is_online(), limit=25.0)
 
 
-def test_a_crowd_checks_rarely_unless_another_node_leads(
+def test_the_checks_of_a_crowd_have_a_limited_rate_which_falls(
     nodes: EngineSet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outages, "SLOW_CHECKS_PER_SECOND", 1)
+    monkeypatch.setattr(outages, "CHECKS_PER_SECOND", 1)
     pages = [Page(nodes, 2, 3) for _ in range(30)]
-    run_outage(nodes, 50.0)
-    assert 20 < sum(page.checks for page in pages) < 100
-    nodes.engine.cut.add(2)
+    run_outage(nodes, 90.0)
+    assert 20 < sum(page.checks for page in pages) < 70
+
+
+def test_watches_continue_if_the_engine_returns_full(nodes: EngineSet) -> None:
+    page = Page(nodes, 2)
+    run_outage(nodes, 15.0)
+    nodes.engine.largest = 0
     nodes.engine.is_away = False
-    nodes.until(lambda: all(page.place == 3 for page in pages), limit=16.0)
+    nodes.until(page.is_online, limit=15.0)
+    assert nodes.nodes[2].node.replica_set.obstacle() is not None
+    assert page.connections == 1
 
 
 def test_an_ephemeral_key_that_was_removed_meanwhile_comes_back(nodes: EngineSet) -> None:
