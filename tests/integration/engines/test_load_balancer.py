@@ -207,6 +207,11 @@ def test_a_write_goes_elsewhere_if_its_instance_stops_after_the_check(site: Bala
     assert response.text.endswith(" body")
 
 
+def test_the_health_check_of_a_page_is_not_sent_twice(site: Balanced) -> None:
+    site.browser.head("/readyz", headers={"Sender": "page"}).raise_for_status()
+    assert not any("Sender" in check for instance in site.instances for check in instance.checks)
+
+
 def test_each_readiness_check_has_a_connection_of_its_own(site: Balanced) -> None:
     # Otherwise a visitor could make a check wait behind its other requests, and so fail it.
     site.browser.get("/").raise_for_status()
