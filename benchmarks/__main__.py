@@ -47,6 +47,7 @@ from benchmarks.web_pages import (
     query_functions,
     range_reads,
     rules,
+    signed_in,
     small_machine,
     visitor,
 )
@@ -85,6 +86,7 @@ def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
         ("Large audiences", {"crowd"}, crowd.run),
         ("An audience on workers", {"audience"}, audience.run),
         ("A signed-in visitor", {"visitor"}, visitor.run),
+        ("A signed-in crowd", {"signed-in"}, signed_in.run),
         ("Query functions", {"functions"}, query_functions.run),
         ("Paging", {"paging"}, paging.run),
         ("Small range reads", {"ranges"}, range_reads.run),
@@ -109,7 +111,7 @@ def _with_redis(
 
 
 GROUPS = sorted({group for _, groups, _ in sections(set()) for group in groups})
-ON_REQUEST = {"audience", "k6", "s3", "small-2048"}
+ON_REQUEST = {"audience", "k6", "s3", "signed-in", "small-2048"}
 """The groups that run only if ``--only`` names them. They measure other programs, or take long."""
 INTRODUCTION = """# Benchmark results
 
@@ -138,7 +140,9 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="short and small: rough figures")
     parser.add_argument("--rounds", type=int, help="how often each server is measured")
     parser.add_argument("--seconds", type=float, help="duration of each measurement")
-    parser.add_argument("--pages", type=int, help="simulated browsers in crowd and audience")
+    parser.add_argument(
+        "--pages", type=int, help="simulated browsers in crowd, audience and signed-in"
+    )
     parser.add_argument("--workers", type=int, help="processes of the node in the group audience")
     parser.add_argument(
         "--tls", action="store_true", help="the simulated browsers connect with TLS"
@@ -149,6 +153,13 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the results to this file")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="draw the group delivery (PNG)")
+    group = parser.add_argument_group("the group signed-in")
+    group.add_argument("--rate", type=int, help="users who arrive in a second")
+    group.add_argument("--per-address", type=int, help="users who share an IP address")
+    group.add_argument("--lifetime", type=int, help="seconds for which a token is valid")
+    group.add_argument("--duration", type=int, help="seconds from the first arrival to the results")
+    group.add_argument("--outage", type=int, help="seconds for which PostgreSQL then stops")
+    group.add_argument("--proxy", action="store_true", help="use deploy/postgres/Caddyfile")
     options = parser.parse_args(arguments)
     if options.action == "compare" and not options.revision:
         parser.error("compare needs a git revision: make bench-compare REV=HEAD~1")
@@ -174,6 +185,12 @@ def settings_of(options: argparse.Namespace) -> Settings:
         "seconds": options.seconds,
         "pages": options.pages,
         "workers": options.workers,
+        "rate": options.rate,
+        "per_address": options.per_address,
+        "lifetime": options.lifetime,
+        "duration": options.duration,
+        "outage": options.outage,
+        "proxy": options.proxy,
     }
     known = {name: value for name, value in changes.items() if value is not None}
     return Settings(**{**base.facts(), **known, "tls": options.tls})
@@ -213,7 +230,7 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
     else:
         pin(0, {cores[1]})
     settings = settings_of(options)
-    files = max(OPEN_FILES, settings.pages + 1000)
+    files = max(OPEN_FILES, settings.pages * (3 if "signed-in" in options.only else 1) + 1000)
     if allow_files(files) < files:
         say(f"the limit of open files is below {files:,} (ulimit -n): some groups may not fit")
     with_redis = RedisServer.installed() and not options.no_redis

@@ -48,7 +48,7 @@ _TEXT = 0x81
 _CLOSE = 0x88
 _PING = 0x89
 _PONG = 0x8A
-_NO_PORT_YET = 24
+NO_PORT_YET = 24
 """``IP_BIND_ADDRESS_NO_PORT`` of Linux, without which each ``bind`` searches for a free port."""
 
 Params = Mapping[str, object]
@@ -113,7 +113,7 @@ class Page:
         self._socket = own = socket.socket()
         own.setblocking(False)
         own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        own.setsockopt(socket.IPPROTO_IP, _NO_PORT_YET, 1)
+        own.setsockopt(socket.IPPROTO_IP, NO_PORT_YET, 1)
         own.bind((f"127.{1 + group // 62_500}.{group // 250 % 250}.{group % 250 + 1}", 0))
         own.connect_ex(self._audience.address)
         self._needs_tls = self._audience.tls is not None

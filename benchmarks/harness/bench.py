@@ -34,10 +34,12 @@ class Settings:
     :ivar deliveries: the approximate number of events delivered in one fan-out measurement.
     :ivar idle: the number of idle connections.
     :ivar hostile: the number of hostile connections.
-    :ivar pages: the number of simulated browsers in the groups ``crowd`` and ``audience``.
+    :ivar pages: the number of simulated browsers in ``crowd``, ``audience`` and ``signed-in``.
     :ivar workers: the number of processes of the node in the group ``audience``.
     :ivar tls: whether the browsers of ``crowd`` connect with TLS.
     :ivar keys: the number of keys in a large database; a multiple of 100,000.
+
+    The fields from ``rate`` on belong to the group ``signed-in``; ``--help`` describes them.
     """
 
     rounds: int = 5
@@ -53,6 +55,12 @@ class Settings:
     pages: int = 15_000
     workers: int = 2
     tls: bool = False
+    rate: int = 100
+    per_address: int = 1
+    lifetime: int = 300
+    duration: int = 480
+    outage: int = 0
+    proxy: bool = False
 
     def facts(self) -> dict[str, object]:
         """Return the settings for the JSON file."""
@@ -68,6 +76,7 @@ QUICK = Settings(
     keys=200_000,
     hostile=2000,
     pages=400,
+    duration=10,
 )
 """The settings of ``--quick``, which gives rough results in a short time."""
 

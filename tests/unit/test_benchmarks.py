@@ -273,6 +273,7 @@ class TestCommandLine:
             "audience",
             "k6",
             "s3",
+            "signed-in",
             "small-2048",
         }
 

@@ -21,11 +21,16 @@ CADDYFILE = ROOT / "deploy/postgres/Caddyfile"
 
 @contextmanager
 def load_balancer(
-    directory: Path, port: int, addresses: Callable[[], Iterable[str]], instance_port: int
+    directory: Path,
+    port: int,
+    addresses: Callable[[], Iterable[str]],
+    instance_port: int,
+    *other_urls: str,
 ) -> Iterator[ssl.SSLContext]:
     """Serve instances at ``https://localhost:PORT``, and yield a TLS context that trusts Caddy.
 
     :param addresses: returns the IP addresses that the DNS has now.
+    :param other_urls: further addresses of the site.
     """
     with _dns_server(addresses) as resolver:
         upstreams = f"dynamic a app.test. {instance_port} {{\nresolvers {resolver}"
@@ -33,7 +38,8 @@ def load_balancer(
         text = text.replace("\tservers {", "auto_https disable_redirects\nservers {")
         written = directory / "written"
         written.write_text(text)
-        with caddy(directory, port, written, DOMAIN=f"localhost:{port}") as trust:
+        domain = ", ".join([f"localhost:{port}", *other_urls])
+        with caddy(directory, port, written, DOMAIN=domain) as trust:
             yield trust
 
 
