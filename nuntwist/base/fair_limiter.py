@@ -132,6 +132,11 @@ class FairLimiter:
             self._refuse(longest.address, next(reversed(longest.refusable)), full)
         return result
 
+    @property
+    def waiting_addresses(self) -> int:
+        """The number of addresses that have waiting requests."""
+        return len(self._next_to_start)
+
     def waiting_from(self, address: str) -> int:
         """Return how many requests of an address wait."""
         return len(self._queues[address].waiting) if address in self._queues else 0

@@ -11,7 +11,7 @@ turn, each queue gets its own slice of time, so none of them can starve another:
    handshake runs per turn, so that thousands of clients that reconnect after a restart are
    admitted no faster than they can be served. On a slow machine even that is too fast. So while
    visitors at ``MANY_ADDRESSES`` wait, ``TASKS_PER_HANDSHAKE`` of their tasks run before each
-   handshake, and handshakes never have priority.
+   handshake, and handshakes never have priority. Requests for a page's first token wait here too.
 
 CPU time is charged to *accounts*, one for each visitor at each IP address. An account that has
 recently used much time is *heavy*. While others are active, all heavy accounts together get
@@ -227,6 +227,11 @@ class Scheduler:
         return self._handshakes.size > SHORT_QUEUE
 
     @property
+    def waiting_addresses(self) -> int:
+        """The number of IP addresses in the longer of the queues for visitors and handshakes."""
+        return max(len(self._visitors.addresses), len(self._handshakes.addresses))
+
+    @property
     def _keeps_visitors_waiting(self) -> bool:
         return len(self._visitors.addresses) > MANY_ADDRESSES
 
@@ -355,7 +360,7 @@ class Scheduler:
         :return: False if the task has not run; the caller must then queue it.
         """
         if account is not self.running:
-            queue = self._handshakes if account.user is HANDSHAKES else self._visitors
+            queue = self._handshakes if account.is_arriving else self._visitors
             if queue.addresses or account.tasks:
                 return False
             now = self.seconds()
@@ -410,7 +415,7 @@ class Scheduler:
         if account is None:
             self._trusted.append((task, self.seconds()))
         else:
-            queue = self._handshakes if account.user is HANDSHAKES else self._visitors
+            queue = self._handshakes if account.is_arriving else self._visitors
             queue.add(account, task, self.seconds())
         self.open_turn()
 

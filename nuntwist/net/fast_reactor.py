@@ -44,9 +44,12 @@ SMALL_READ = 16 << 10
 LARGE_READ = 64 << 10
 ITERATIONS = 4
 """The maximum number of consecutive iterations before the reactor checks its timers."""
-ACCEPTS = 8
+ACCEPTS = 32
 """The maximum number of connections that a port accepts in one iteration. Each needs a handshake
 and a login; accepting thousands at once after a restart would delay other clients for seconds."""
+BUSY_ACCEPTS = 8
+"""That number while many reads are postponed. Further connections then wait in the listen backlog,
+and not in line with the input of connected clients."""
 YIELD_SECONDS = 0.005
 """How long a shared port is not polled after it has left a connection to another process."""
 BULK_READS = 8
@@ -251,6 +254,8 @@ class CountedPort:
                 self.reactor.removeReader(self)
                 clock.callLater(YIELD_SECONDS, self._poll_again)
                 return
+        if postponed_reads(self.reactor) > MANY_EVENTS:
+            self.numberAccepts = min(self.numberAccepts, BUSY_ACCEPTS)
         super().doRead()  # type: ignore[misc]  # of Twisted's
         if self.factory.limit.evictions != evictions:
             # Other connections were aborted to make room, but Twisted closes their sockets only
@@ -283,6 +288,12 @@ def fast_loop(reactor: Any, clock: IClock) -> FastLoop | None:
     return FastLoop(reactor, clock) if type(reactor) is EPollReactor else None
 
 
+def postponed_reads(reactor: Any) -> int:
+    """Return how many connections have input that a reactor has had no time to read."""
+    loop = getattr(getattr(reactor, "doIteration", None), "__self__", None)
+    return loop.postponed_count if isinstance(loop, FastLoop) else 0
+
+
 def _is_client(selectable: object) -> bool:
     return type(selectable) is FastTransport and not selectable.is_peer
 
@@ -303,6 +314,11 @@ class FastLoop:
         # These connections are lost, and wait for their cleanup. They still count towards the
         # connection limit, which therefore bounds their number.
         self._lost: OrderedDict[FastTransport, BaseException] = OrderedDict()
+
+    @property
+    def postponed_count(self) -> int:
+        """The number of connections that the last iteration has left unread."""
+        return len(self._postponed)
 
     def install(self) -> None:
         """Install this loop as the reactor's ``doIteration``, unless that is already overridden."""

@@ -104,7 +104,7 @@ class ClientPorts:
             node.routes,
             config.route_hosts,
             node.files,
-            accounts_proxy(config, reactor, clock),
+            accounts_proxy(config, reactor, pipeline.scheduler, node.provider_keys),
         )
         self._http = HttpSite(
             self._router, policy, clock, config.max_body, pipeline, self._router.route_limit

@@ -26,6 +26,9 @@ NOT_LOGGED_IN: Final = "not logged in"
 """The pseudo-user whose account all callers from an address share until they have logged in."""
 HANDSHAKES: Final = "handshakes"
 """The pseudo-user whose account is charged for the TLS and WebSocket handshakes of an address."""
+NEWCOMERS: Final = "pages that ask for their first token"
+"""A pseudo-address, whose users are the addresses of those pages. Each page has used no time yet,
+so on its own it would overtake all clients that the node has admitted."""
 
 Task: TypeAlias = Callable[[], object]
 
@@ -73,24 +76,26 @@ class CpuAccount(RecentCpuTime):
     :ivar name: the address, for the server log.
     :ivar address: the usage of all accounts at that address together.
     :ivar user: the database and the user id, or NOT_LOGGED_IN, or HANDSHAKES.
+    :ivar is_arriving: whether its tasks wait in the queue of handshakes.
     :ivar tasks: its queued tasks, each with the time at which it was queued; None if there are
         none.
     """
 
-    __slots__ = ("address", "name", "tasks", "user")
+    __slots__ = ("address", "is_arriving", "name", "tasks", "user")
 
     def __init__(self, name: str, address: AddressUsage, user: Hashable) -> None:
         super().__init__()
         self.name = name
         self.address = address
         self.user = user
+        self.is_arriving = user is HANDSHAKES or name is NEWCOMERS
         self.tasks: deque[tuple[Task, float]] | None = None
 
     @property
     def is_visitor(self) -> bool:
         """Whether this account belongs to a logged-in visitor, as opposed to WebSocket handshakes
         or callers that have not logged in."""
-        return self.user not in (NOT_LOGGED_IN, HANDSHAKES)
+        return self.user != NOT_LOGGED_IN and not self.is_arriving
 
 
 U = TypeVar("U", bound=RecentCpuTime)

@@ -317,6 +317,18 @@ class ProviderKeys(NodePart):
             self._start(token.provider, cached)
         return turn.addCallback(look_again)
 
+    def is_accounts_token(self, text: bytes) -> bool:
+        """Whether a cached key of the accounts server has signed a token that is still valid. This
+        does not check the audience or bans, so it must grant no access to data."""
+        issuer = f"{self._accounts_url}/accounts"
+        cached = self._cache.get(((issuer,), f"{issuer}/keys"), _Cached())
+        try:
+            claims = signed_claims(text, cached.keys or ())
+            checked_expiry(claims or {}, self._clock.wall())
+        except CommandError:
+            return False
+        return True
+
     def stop(self) -> None:
         """Cancel all fetches, which fails the logins that wait for them, and start no more."""
         self._is_stopped = True

@@ -6,14 +6,21 @@ and its response is read at once, however slowly the client reads.
 
 Requests for tokens have their own queue, and reuse a few connections. A request is never sent
 twice, because the server may have acted on it.
+
+A page needs a token before it connects, so that queue also admits a crowd. It pauses while the node
+is behind with the pages that it has admitted. A renewal, which proves itself with a valid token,
+passes the newcomers in a second queue.
 """
 
 from __future__ import annotations
 
+import math
 import string
+from collections.abc import Callable
 from typing import Any, Final, NoReturn
 from urllib.parse import quote_from_bytes, urlsplit
 
+from msgspec import json
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
 from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.protocol import Protocol, connectionDone
@@ -26,8 +33,12 @@ from twisted.web.server import NOT_DONE_YET
 from zope.interface import implementer
 
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.access.tokens.openid import ProviderKeys
+from nuntwist.base.clock import IClock
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
+from nuntwist.commit.scheduler import SHORT_QUEUE, Scheduler
 from nuntwist.config import NodeConfig
+from nuntwist.net.fast_reactor import postponed_reads
 from nuntwist.net.http.app_routes import public_host, public_scheme
 from nuntwist.net.http.request import HttpRequest
 from nuntwist.net.http.responses import refuse_for_now, respond
@@ -44,7 +55,18 @@ FORM_CONNECTIONS: Final = 104
 MAX_WAITING: Final = 2_000
 """Enough for a hall whose pages all ask for a token at the same moment."""
 TIMEOUT_SECONDS: Final = 60
-"""How long a request may wait for a connection, and then for its response."""
+"""How long a form may wait for a connection, and any request for its response."""
+TOKEN_WAIT_SECONDS: Final = 15
+"""How long a request for a token may wait. A page gives up after 20 s, so a longer queue would
+serve only requests that are about to be abandoned."""
+PAUSE_SECONDS: Final = 0.25
+"""The time between two newcomers while the node is behind."""
+RETRY_SPACING_SECONDS: Final = 0.05
+"""Refused newcomers are told to come back this far apart. A refusal costs a good part of an
+admission, so early retries of a large crowd would leave no time for anything else."""
+MAX_RETRY_SECONDS: Final = 120
+MAX_RENEWAL_BODY: Final = 1024
+"""A longer body is not searched for a token. The server would refuse it."""
 IDLE_SECONDS: Final = 2
 """How long an unused connection stays open. The server must never be the first to close it."""
 _REQUEST_HEADERS: Final = (
@@ -60,24 +82,63 @@ _SET_BY_NODE: Final = (b"Date", b"Server")
 _Response = tuple[IResponse, bytes]
 
 
+class _NewcomerLimiter(FairLimiter):
+    """The queue for tokens, which slows down while ``is_behind`` returns True. It never stops, so
+    that a flood cannot lock newcomers out."""
+
+    def __init__(self, clock: IClock, is_behind: Callable[[], bool]) -> None:
+        super().__init__(TOKEN_CONNECTIONS, MAX_WAITING, (TOKEN_WAIT_SECONDS, clock))
+        self._clock = clock
+        self._is_behind = is_behind
+        self._is_pausing = False
+        self._last_retry_at = -math.inf
+
+    def book_retry(self) -> float:
+        """Return in how many seconds a refused newcomer should ask again."""
+        now = self._clock.seconds()
+        spacing = PAUSE_SECONDS if self._is_pausing else RETRY_SPACING_SECONDS
+        retry_at = max(now, self._last_retry_at) + spacing
+        self._last_retry_at = min(retry_at, now + MAX_RETRY_SECONDS)
+        return self._last_retry_at - now
+
+    def _is_paused(self) -> bool:
+        if self._is_pausing:
+            return True
+        if self.waiting and self._is_behind():
+            # The pause begins after the request that starts now.
+            self._is_pausing = True
+            self._clock.callLater(PAUSE_SECONDS, self._end_pause)
+        return False
+
+    def _end_pause(self) -> None:
+        self._is_pausing = False
+        self.start_waiting()
+
+
 class AccountsProxy:
     """A buffering reverse proxy, which runs in the reactor.
 
     :param endpoint: the client endpoint of the accounts server.
+    :param keys: verify the token that a renewal presents.
+    :param count_waiting: returns how many clients wait for the node itself.
     """
 
-    def __init__(self, endpoint: Any, clock: Any) -> None:
+    def __init__(
+        self, endpoint: Any, clock: Any, keys: ProviderKeys, count_waiting: Callable[[], int]
+    ) -> None:
         pool = HTTPConnectionPool(clock)
-        pool.maxPersistentPerHost = TOKEN_CONNECTIONS
+        pool.maxPersistentPerHost = 2 * TOKEN_CONNECTIONS
         pool.cachedConnectionTimeout = IDLE_SECONDS
         pool.retryAutomatically = False
-        timeout = (TIMEOUT_SECONDS, clock)
         self._token_agent = ProxyAgent(endpoint, clock, pool)
-        self._token_limiter = FairLimiter(TOKEN_CONNECTIONS, MAX_WAITING, timeout)
+        self._renewals = FairLimiter(TOKEN_CONNECTIONS, MAX_WAITING, (TOKEN_WAIT_SECONDS, clock))
+        self._newcomers = _NewcomerLimiter(clock, self._is_behind)
         # This agent reuses no connection. Waitress sends a body even for HEAD, which the next
         # request would take for its response.
         self._form_agent = ProxyAgent(endpoint, clock)
-        self._form_limiter = FairLimiter(FORM_CONNECTIONS, MAX_WAITING, timeout)
+        self._form_limiter = FairLimiter(FORM_CONNECTIONS, MAX_WAITING, (TIMEOUT_SECONDS, clock))
+        self._count_waiting = count_waiting
+        self._keys = keys
         self._clock = clock
 
     def render(self, request: HttpRequest, peer: str) -> int:
@@ -87,16 +148,28 @@ class AccountsProxy:
         finished.addErrback(lambda _: forwarded.cancel())
         return NOT_DONE_YET
 
+    def _is_behind(self) -> bool:
+        # Addresses are counted instead of requests, so that a few cannot slow down the newcomers.
+        return max(self._count_waiting(), self._renewals.waiting_addresses) > SHORT_QUEUE
+
+    def _token_limiter(self, body: bytes) -> FairLimiter:
+        """Choose the queue for a token. The signature is checked only if there is a wait."""
+        has_token = body.startswith(b"token=") and len(body) <= MAX_RENEWAL_BODY
+        has_wait = self._newcomers.waiting or self._renewals.waiting
+        if has_token and has_wait and self._keys.is_accounts_token(body.removeprefix(b"token=")):
+            return self._renewals
+        return self._newcomers
+
     async def _forward(self, request: HttpRequest, peer: str) -> None:
         policy = request.channel.site.policy
         is_token = request.method == b"POST" and request.path == TOKEN_PATH
         agent = self._token_agent if is_token else self._form_agent
-        limiter = self._token_limiter if is_token else self._form_limiter
         # Twisted's server accepts some bytes in a URL that its client refuses to send.
         target = quote_from_bytes(request.target, string.punctuation).encode()
         headers = _forwarded_headers(request, peer)
         assert request.content is not None
         body = request.content.read()
+        limiter = self._token_limiter(body) if is_token else self._form_limiter
 
         def report(failure: Failure) -> None:
             policy.report("accounts_failed", peer, type(failure.value).__name__)
@@ -118,7 +191,8 @@ class AccountsProxy:
             return
         except Overloaded as refusal:
             policy.report("accounts_failed", peer, str(refusal))
-            _send_error(request, refusal.status)
+            retry_seconds = self._newcomers.book_retry() if limiter is self._newcomers else 0.0
+            _send_error(request, refusal.status, retry_seconds)
             return
         if response is None:
             _send_error(request, 502)
@@ -126,12 +200,19 @@ class AccountsProxy:
             _send(request, *response)
 
 
-def accounts_proxy(config: NodeConfig, reactor: Any, clock: Any) -> AccountsProxy | None:
+def accounts_proxy(
+    config: NodeConfig, reactor: Any, scheduler: Scheduler, keys: ProviderKeys
+) -> AccountsProxy | None:
     """Return the proxy of a node; None if it is off."""
     if config.accounts_proxy == "off":
         return None
     url = urlsplit(config.accounts_url)
-    return AccountsProxy(HostnameEndpoint(reactor, url.hostname or "", url.port or 80), clock)
+    endpoint = HostnameEndpoint(reactor, url.hostname or "", url.port or 80)
+
+    def count_waiting() -> int:
+        return scheduler.waiting_addresses + postponed_reads(reactor)
+
+    return AccountsProxy(endpoint, scheduler.clock, keys, count_waiting)
 
 
 class ResponseTooLarge(Exception):
@@ -217,10 +298,14 @@ def _send(request: HttpRequest, response: IResponse, body: bytes) -> None:
     request.finish()
 
 
-def _send_error(request: HttpRequest, status: int) -> None:
+def _send_error(request: HttpRequest, status: int, retry_seconds: float = 0.0) -> None:
+    """Refuse a request. A page adds ``retry_seconds`` to its back-off."""
     text = b"Accounts are unavailable. Try again in a few seconds."
     if b"text/html" in (request.getHeader(b"accept") or b""):
         refuse_for_now(request, status, text)
     else:
-        request.setHeader(b"retry-after", b"2")
-        respond(request, status, b'{"error": "%b"}' % text)
+        fields: dict[str, object] = {"error": text.decode()}
+        if retry_seconds:
+            fields["retry_after_ms"] = round(1000 * retry_seconds)
+        request.setHeader(b"retry-after", b"%d" % max(2, retry_seconds))
+        respond(request, status, json.encode(fields))

@@ -43,7 +43,7 @@ from nuntwist.net.large_requests import NO_ROOM
 from nuntwist.net.timeouts import abort_if_abandoned, has_unread_input, is_quiet, unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.sessions.cpu_usage import CpuAccount
+from nuntwist.sessions.cpu_usage import NEWCOMERS, CpuAccount
 from nuntwist.sessions.session import Session
 
 _JSON_UPGRADE: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
@@ -52,6 +52,10 @@ _PROBE: Final = re.compile(
     rb"(?:GET|HEAD) /(?:healthz|readyz) HTTP/1\.[01]\r\n(?:[^\r\n]{1,200}\r\n){0,30}\r\n"
 )
 """Matches a complete health check request, with room for the headers of a browser and a proxy."""
+_FIRST_TOKEN: Final = re.compile(
+    rb"POST /accounts/token HTTP/1\.[01]\r\n(?:.*\n){0,30}?(?i:content-length): 0\r"
+)
+"""Matches a newcomer's request for a token. That of a renewal has a body."""
 PIECE: Final = 2048
 """The number of bytes passed to Twisted's parser at a time. It is small because the parser needs
 about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""
@@ -267,7 +271,10 @@ class HttpConnection(HTTPChannel):
         if self._account is None or not (self.requests or self._buffer):
             self.client_address = self._policy.peer_in(self.transport, self._input)
             address = address_of(self.client_address)
-            self._account = scheduler.accounts.of(address)
+            if _FIRST_TOKEN.match(self._input):
+                self._account = scheduler.accounts.of(NEWCOMERS, address)
+            else:
+                self._account = scheduler.accounts.of(address)
             self._count_for(self.client_address)
         account = self._account
         scheduler.open_turn()
@@ -298,6 +305,8 @@ class HttpConnection(HTTPChannel):
 
     def _feed_in_turn(self) -> None:
         self._is_queued = False
+        if _FIRST_TOKEN.match(self._input) and abort_if_abandoned(self.transport):
+            return
         if self._input and not self._must_wait():
             self.transport.resumeProducing()
             try:

@@ -146,7 +146,9 @@ def accounts(running: Running) -> Send:
 
     node = MemoryNode()
     node.policy.trusted = TrustedProxies(["192.168.1.1"])
-    node.site.resource._accounts = AccountsProxy(Mock(connect=connect), node.clock)
+    node.site.resource._accounts = AccountsProxy(
+        Mock(connect=connect), node.clock, Mock(), lambda: 0
+    )
     return lambda address: Client(node, "POST /accounts/token", address=address)
 
 

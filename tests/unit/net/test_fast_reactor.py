@@ -8,8 +8,10 @@ from __future__ import annotations
 from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from twisted.internet import tcp
 
 from nuntwist.net import fast_reactor
 from nuntwist.net.fast_reactor import FastLoop, FastTransport
@@ -70,6 +72,7 @@ def test_a_burst_delays_neither_peers_nor_timers_nor_later_clients(
     reactor.doIteration(0.0)
     assert PEER in read
     assert len(read) < 30
+    assert fast_reactor.postponed_reads(reactor) == len(ready)
     ready[LATECOMER] = 1
     reactor.doIteration(0.0)
     assert LATECOMER in read
@@ -77,3 +80,14 @@ def test_a_burst_delays_neither_peers_nor_timers_nor_later_clients(
     while ready:
         reactor.doIteration(0.0)
     assert [one for one in read if one < PEER] == list(range(1_000))
+
+
+@pytest.mark.parametrize(("postponed", "accepts"), [(0, 32), (100, 8)])
+def test_a_port_accepts_less_while_reads_are_postponed(
+    monkeypatch: pytest.MonkeyPatch, postponed: int, accepts: int
+) -> None:
+    monkeypatch.setattr(fast_reactor, "postponed_reads", lambda _: postponed)
+    monkeypatch.setattr(tcp.Port, "doRead", Mock())
+    port = fast_reactor.FastPort(0, Mock(), reactor=Mock())
+    port.doRead()
+    assert port.numberAccepts == accepts

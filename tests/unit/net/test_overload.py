@@ -16,6 +16,7 @@ from tests.support.memory_nodes.rules import Site
 
 REQUEST = UPGRADE % b"/v1/ws"
 ACCEPTED = b"HTTP/1.1 101"
+FIRST_TOKEN = b"POST /accounts/token HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n"
 PORTS = pytest.mark.parametrize("port", ["http", "websocket"])
 
 
@@ -150,3 +151,28 @@ def test_back_ends_and_health_checks_skip_the_crowd_but_a_flood_does_not() -> No
     for _ in range(1000):
         rush.scheduler.admit("10.0.0.1", lambda: rush.clock.spend(MS))
     assert rush.clock.now - began < 50 * MS
+
+
+def test_requests_for_first_tokens_do_not_overtake_admitted_clients() -> None:
+    rush = Rush()
+    scheduler = rush.scheduler
+    scheduler.charge(scheduler.accounts.of("10.0.0.1"), MS)
+
+    def forward(*_: object) -> bytes:
+        rush.clock.spend(2 * MS)
+        return b"token"
+
+    rush.node.site.resource._accounts = Mock(render=forward)
+    crowd = [rush.connect(address(number), data=FIRST_TOKEN)[1] for number in range(200)]
+    _, handshake = rush.connect("10.0.0.1")
+    _, rest = rush.connect("10.0.0.1", data=b"GET /v1/db/d/keys/a HTTP/1.1\r\n\r\n")
+    assert scheduler.waiting_addresses == 2
+    run(rush.clock, 50 * MS, [])
+    assert handshake.value().startswith(ACCEPTED)
+    assert rest.value()
+    abandoned = crowd.pop()
+    abandoned.connected = True
+    abandoned.getHandle = lambda: Mock(recv=lambda *_: b"")
+    rush.clock.advance(5.0)
+    assert all(b"token" in transport.value() for transport in crowd)
+    assert not abandoned.value()

@@ -118,3 +118,14 @@ def test_the_log_names_the_setting_when_the_server_is_down() -> None:
 def test_invalid_settings_are_refused(text: str, message: str) -> None:
     with pytest.raises(CommandError, match=message):
         parser.parse(text)
+
+
+def test_only_a_current_token_of_the_server_proves_a_renewal() -> None:
+    scene = scene_with_server()
+    keys = scene.node.node.provider_keys
+    valid = account_token()
+    assert not keys.is_accounts_token(valid.encode())
+    scene.login(valid)
+    assert keys.is_accounts_token(valid.encode())
+    for text in (account_token(exp=1), account_token(exp="x"), account_token("a"), "ä.."):
+        assert not keys.is_accounts_token(text.encode())

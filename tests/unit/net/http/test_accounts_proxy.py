@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 from unittest import mock
 
@@ -26,7 +27,10 @@ class Site:
     def __init__(self) -> None:
         node = self.node = MemoryNode()
         pipeline = node.node.pipeline
-        root = HttpResource(pipeline, accounts=proxy.AccountsProxy(self, node.clock))
+        self.clients_waiting = 0
+        keys = mock.Mock(is_accounts_token=lambda text: text == b"valid")
+        accounts = proxy.AccountsProxy(self, node.clock, keys, lambda: self.clients_waiting)
+        root = HttpResource(pipeline, accounts=accounts)
         self.http = HttpSite(root, node.policy, node.clock, 1 << 20, pipeline, root.route_limit)
         self.upstream: list[Connection] = []
 
@@ -37,6 +41,14 @@ class Site:
     def post(self, header: str = "Accept: */*", method: str = "POST") -> Connection:
         client = Connection(self.node, self.http)
         client.deliver(f"{method} /accounts/token?a=%20 HTTP/1.1\r\n{header}\r\n\r\n".encode())
+        return client
+
+    def ask(self, number: int, token: str = "") -> Connection:
+        """Ask for a token from the address with this number, and present an earlier token."""
+        self.node.policy.trusted = TrustedProxies([SENDER])
+        body = token and f"token={token}"
+        client = self.post(f"X-Forwarded-For: 10.0.0.{number}\r\nContent-Length: {len(body)}")
+        client.deliver(body.encode())
         return client
 
     def respond(self, data: bytes) -> None:
@@ -134,7 +146,7 @@ def test_a_hall_gets_its_tokens_at_once_and_does_not_delay_another_address(site:
 def test_a_request_whose_client_has_left_counts_only_if_it_was_forwarded(site: Site) -> None:
     for client in [site.post() for _ in range(proxy.TOKEN_CONNECTIONS)]:
         client.close()
-    site.node.clock.advance(2)
+    site.node.clock.advance(proxy.TIMEOUT_SECONDS - 2)
     waiting = site.post()
     assert len(site.upstream) == proxy.TOKEN_CONNECTIONS // 2
     site.node.clock.advance(2 * proxy.TIMEOUT_SECONDS)
@@ -224,3 +236,49 @@ def test_tokens_and_other_requests_do_not_wait_for_each_other(
 def test_an_exception_before_the_request_is_sent_becomes_502(site: Site) -> None:
     with mock.patch.object(site, "connect", side_effect=OSError):
         assert b" 502 " in site.post().taken()
+
+
+@pytest.mark.parametrize("addresses", [1, 50])
+@pytest.mark.parametrize("token", ["valid", "forged"])
+def test_only_a_valid_token_passes_the_newcomers(site: Site, addresses: int, token: str) -> None:
+    for number in range(50):
+        site.ask(number % addresses)
+    site.ask(0, token)
+    assert site.upstream[-1].taken().endswith(token.encode()) == (token == "valid")
+
+
+def test_newcomers_are_admitted_slowly_while_the_node_is_behind(site: Site) -> None:
+    site.clients_waiting = 100
+    for number in range(20):
+        site.ask(number)
+    assert len(site.upstream) == 1
+    site.node.clock.advance(proxy.PAUSE_SECONDS)
+    assert len(site.upstream) == 2
+    site.clients_waiting = 0
+    site.node.clock.advance(proxy.PAUSE_SECONDS)
+    assert len(site.upstream) == proxy.TOKEN_CONNECTIONS
+
+
+@pytest.mark.parametrize(("addresses", "admitted"), [(30, 8), (100, 1)])
+def test_the_renewals_of_a_crowd_slow_down_newcomers_but_a_flood_does_not(
+    site: Site, addresses: int, admitted: int
+) -> None:
+    for number in range(200, 220):
+        site.ask(number)
+    for number in range(100):
+        site.ask(number % addresses, "valid")
+    for _ in range(proxy.TOKEN_CONNECTIONS):
+        site.respond(OK)
+    assert sum(b"valid" not in request.taken() for request in site.upstream) == admitted
+
+
+def test_the_excess_is_refused_before_pages_give_up_and_its_retries_are_spread(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(proxy, "MAX_RETRY_SECONDS", 3)
+    excess = [site.ask(number) for number in range(100)][proxy.TOKEN_CONNECTIONS :]
+    site.node.clock.advance(19)
+    bodies = [json.loads(client.taken().partition(b"\r\n\r\n")[2]) for client in excess]
+    delays = [body["retry_after_ms"] for body in bodies]
+    assert delays[:3] == [50, 100, 150]
+    assert max(delays) == 3000
