@@ -4,7 +4,7 @@
 
 import { connect, NuntwistError } from "./nuntwist.js";
 
-/** @import { Database, Settings, TypedDatabase } from "./nuntwist.js" */
+/** @import { Database, Problem, Settings, TypedDatabase } from "./nuntwist.js" */
 /**
  * Who uses this browser.
  * @typedef {object} AccountState
@@ -26,6 +26,11 @@ const LOGIN_MS = 30_000;
  * age. */
 const REFUSED_MS = 30_000;
 const TIMEOUT_MS = 20_000;
+/** A node that is too busy to refuse a request needs fewer of them. So each timeout in a row adds
+ * TIMEOUT_MS to the back-off, up to this time. */
+const LAST_BACK_OFF_MS = 60_000;
+/** The accounts server refuses a body with a longer token. */
+const MAX_PROOF_LENGTH = 1_000;
 /** A reconnect waits this long for a renewal, which a load balancer may have sent to a lost
  * instance. It then uses the old token, if that is still valid. */
 const RECONNECT_WAIT_MS = 2_000;
@@ -43,6 +48,11 @@ const PICTURE_ITEM = "account picture";
 /** The `localStorage` key that stores the id of a former guest who has no stored writes left. */
 const FLUSHED_ITEM = "account flushed guest";
 
+/** Make the connection wait before its next attempt, if `getToken` fails with this error.
+ * @param {Error} error @param {Problem} problem @param {number} meanMs */
+const withBackOff = (error, problem, meanMs) =>
+  Object.assign(error, { backOff: { problem, ms: meanMs * (0.5 + Math.random()) } });
+
 /** Send a request to the accounts server, and return its response as JSON.
  * @param {string} path @param {Record<string, string>} [fields] @returns {Promise<any>} */
 const post = async (path, fields = {}) => {
@@ -54,6 +64,7 @@ const post = async (path, fields = {}) => {
   const { ok, status } = response;
   const body = await response.json().catch(() => undefined);
   if (ok && body) return body;
+  if (body?.retry_after_ms) throw withBackOff(new Error(body.error), "busy", body.retry_after_ms);
   if (status === 429) {
     const message = body?.error ?? "There are too many requests from your network.";
     throw new NuntwistError({ message, data: { kind: "rate_limited" } });
@@ -116,6 +127,8 @@ export class Accounts {
   #grant;
   #issued = 0;
   #expires = 0;
+  /** The requests for a token that have timed out since the last success. */
+  #timeouts = 0;
   /** The request for a token that is in flight. @type {Promise<void> | undefined} */
   #renewal;
   #settings;
@@ -135,7 +148,9 @@ export class Accounts {
     }
     const isServer = !globalThis.window && !globalThis.location;
     const open = isServer ? closedDatabase : connect;
-    this.#db = open({ ...settings, getToken: this.getToken });
+    // The connection does not probe the node while such a function is slow.
+    const getToken = Object.assign(this.getToken, { mayQueue: true });
+    this.#db = open({ ...settings, getToken });
     this.db = /** @type {any} */ (this.#db);
     this.#settings = settings;
     this.#initialUser = this.#db.user;
@@ -239,9 +254,25 @@ export class Accounts {
     });
   }
 
+  /** Ask for a token. With a valid one as proof, the request passes the newcomers at a busy node. */
+  async #requestToken() {
+    const token = this.#grant?.token ?? "";
+    const hasProof = Date.now() < this.#expires && token.length <= MAX_PROOF_LENGTH;
+    try {
+      return await post("/accounts/token", hasProof ? { token } : {});
+    } catch (/** @type {any} */ error) {
+      // Some browsers report a timeout as an abort.
+      if (!["TimeoutError", "AbortError"].includes(error.name)) throw error;
+      this.#timeouts++;
+      const meanMs = Math.min(LAST_BACK_OFF_MS, TIMEOUT_MS * this.#timeouts);
+      throw withBackOff(error, "unreachable", meanMs);
+    }
+  }
+
   async #renew() {
     const asked = Date.now();
-    const grant = await post("/accounts/token");
+    const grant = await this.#requestToken();
+    this.#timeouts = 0;
     this.#grant = grant;
     this.#issued = asked;
     this.#expires = asked + grant.expires_in * 1000;

@@ -368,6 +368,7 @@ export class Connection {
     // An offline page must not wait for a `getToken` that keeps retrying.
     const patience = globalThis.navigator?.onLine === false ? 0 : SLOW_OPEN_MS;
     this.#slowOpen = setTimeout(async () => {
+      if (this.#mayQueue && patience) return;
       if ((await isDown()) && isCurrent()) this.#events.onStatus("offline", "unreachable");
     }, patience);
     try {
@@ -377,26 +378,38 @@ export class Connection {
       this.#given = token;
       this.#fetchedAt = Date.now();
       this.#lacksToken = false;
-    } catch (error) {
-      const isUnreachable = await isDown();
+    } catch (/** @type {any} */ error) {
+      const backOff = this.#mayQueue && error.backOff;
+      const isUnreachable = !backOff && (await isDown());
       if (!isCurrent()) return;
       this.#lacksToken = true;
       if (!isUnreachable) this.#unreachable.delete(address);
+      if (backOff) return this.reconnect(backOff.ms, backOff.problem);
       return this.#failLogin(error);
     }
     this.#dial(address);
   }
 
+  /** Whether `getToken` is that of `Accounts`. Its request may wait in the queue of a busy node,
+   * to which probes would add. */
+  get #mayQueue() {
+    return "mayQueue" in Object(this.#settings.getToken);
+  }
+
   /** Call `getToken`, with a timeout. @returns {Promise<Token>} */
   #fetchToken() {
     const { getToken } = this.#settings;
+    const began = performance.now();
     return new Promise((resolve, reject) => {
       clearTimeout(this.#tokenTimer);
       this.#tokenTimer = setTimeout(() => reject(new Error("getToken has timed out")), SILENCE_MS);
       // The function may use the database, so `connect` must return first.
       Promise.resolve()
         .then(() => (this.ended ? undefined : getToken?.()))
-        .then(resolve, reject);
+        .then((token) => {
+          if (this.#mayQueue) this.#balancer?.queuedFor(performance.now() - began);
+          resolve(token);
+        }, reject);
     });
   }
 

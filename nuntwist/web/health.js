@@ -1,5 +1,6 @@
 // Health checks over HTTP, which tell a lost node from a busy node or a slow network.
-// The Python client has the same logic, in nuntwist/client/health.py.
+// The Python client has the same logic, in nuntwist/client/health.py, without the quiet periods
+// that only a crowd of pages needs.
 
 /** The timeout of a watchdog's health check. */
 const HEALTH_MS = 35_000;
@@ -32,6 +33,9 @@ const MIN_CHECKS = 5;
 /** The timeout of those checks. It is short, because a browser has only six connections to a host
  * over HTTP/1.1. */
 const CHECK_MS = 5_000;
+/** If no check ends within WATCHDOG_MS, all nodes are probably overloaded, and the checks of a crowd
+ * would keep them so. The client then sends none for this time. */
+const QUIET_MS = 60_000;
 /** A paused client moves when another node has been ready for this long. Nodes notice the beginning
  * and the end of an outage up to 7 seconds apart. */
 const READY_MS = 8_000;
@@ -160,12 +164,15 @@ export class BalancerWatchdog {
   #openMs = SLOW_OPEN_MS;
   /** The moves since the session was last online. */
   #moves = 0;
+  /** Until this time, a silence is expected. */
+  #quietUntil = 0;
   #inFlight = 0;
   /** Aborts the checks of this silence. @type {AbortController | undefined} */
   #round;
   /** The number of those checks. */
   #checks = 0;
   #isOtherReady = false;
+  #hasPromptCheck = false;
   /** @type {any} */
   #timer;
 
@@ -176,6 +183,13 @@ export class BalancerWatchdog {
     this.#address = address;
     this.#ping = ping;
     this.#move = move;
+  }
+
+  /** Record how long a token has waited at a node. That node is alive but busy, so the login may
+   * be as slow, and the checks of a crowd would only add to the load.
+   * @param {number} duration in milliseconds */
+  queuedFor(duration) {
+    this.#quietUntil = performance.now() + 2 * duration;
   }
 
   /** Record that a WebSocket begins to open. */
@@ -233,15 +247,17 @@ export class BalancerWatchdog {
     this.#round = undefined;
     this.#checks = 0;
     this.#isOtherReady = false;
+    this.#hasPromptCheck = false;
     clearTimeout(this.#timer);
     if (this.#isStandalone || !this.#isRunning) return;
+    const delay = Math.max(cooldown, this.#quietUntil - performance.now());
     if (this.#openingSince !== undefined) {
       const patience = this.#openMs * OPEN_GROWTH ** this.#moves;
-      this.#timer = setTimeout(() => this.#check(), cooldown + patience);
+      this.#timer = setTimeout(() => this.#check(), delay + patience);
     } else if (this.#inFlight > 0) {
       // A long response on a slow network looks like silence, so each move doubles the time.
       const patience = WATCHDOG_MS * (1 + Math.random()) * 2 ** this.#moves;
-      this.#timer = setTimeout(() => this.#suspect(), cooldown + Math.min(HEALTH_MS, patience));
+      this.#timer = setTimeout(() => this.#suspect(), delay + Math.min(HEALTH_MS, patience));
     } else {
       this.#timer = setTimeout(this.#ping, OVERDUE_MS);
     }
@@ -262,10 +278,18 @@ export class BalancerWatchdog {
     // A sticky cookie leads the first check to the client's own node, which may only be sending a
     // long response. The other checks must be able to reach any node.
     const cookies = this.#checks === 1 ? "same-origin" : "omit";
+    const began = performance.now();
     const { status, headers } = await fetchHead(this.#address, "readyz", CHECK_MS, signal, cookies);
-    if (signal.aborted || status !== 200) return;
+    if (signal.aborted) return;
     const node = headers?.get("nuntwist-node");
-    if (!node || node === this.#node) return this.#restart(COOLDOWN_TICKS * WATCHDOG_MS);
+    const isOther = node && node !== this.#node;
+    this.#hasPromptCheck ||= performance.now() - began <= WATCHDOG_MS;
+    if (!this.#hasPromptCheck && !isOther && !this.#isOtherReady) {
+      this.#quietUntil = performance.now() + QUIET_MS;
+      return this.#restart();
+    }
+    if (status !== 200) return;
+    if (!isOther) return this.#restart(COOLDOWN_TICKS * WATCHDOG_MS);
     this.#isOtherReady = true;
     this.#moveIfDue();
   }

@@ -38,6 +38,10 @@ export declare class BalancerWatchdog {
      * @param {() => void} ping Sends a request to which the node responds at once.
      * @param {() => void} move Called when the client should connect again. */
     constructor(address: string, ping: () => void, move: () => void);
+    /** Record how long a token has waited at a node. That node is alive but busy, so the login may
+     * be as slow, and the checks of a crowd would only add to the load.
+     * @param {number} duration in milliseconds */
+    queuedFor(duration: number): void;
     /** Record that a WebSocket begins to open. */
     start(): void;
     /** Record that the WebSocket is open. */

@@ -15,9 +15,9 @@ function outage(t, respond, { userAgent = "Firefox/140.0", url = "https://a/pref
   t.mock.method(performance, "now", () => now);
   t.mock.method(Date, "now", () => 1e12 + now);
   Object.defineProperty(globalThis, "navigator", { value: { userAgent, onLine }, configurable: true });
-  globalThis.fetch = async (address) => {
+  globalThis.fetch = async (address, options) => {
     page.probed.push(address);
-    return page.respond();
+    return page.respond(options);
   };
   globalThis.WebSocket = class {
     constructor(address) {
@@ -220,6 +220,59 @@ test("a reconnect uses a valid token of the accounts server while its renewal ha
   accounts.getToken().then((token) => tokens.push(token));
   await page.wait(3);
   assert.deepEqual(tokens, ["old"]);
+});
+
+test("a renewal presents its token, unless that has expired", async (t) => {
+  const { page, accounts } = await pageWithToken(t);
+  accounts.db.close();
+  const respond = t.mock.method(page, "respond");
+  for (const seconds of [280, 301]) {
+    await page.wait(seconds);
+    await accounts.getToken();
+  }
+  const bodies = respond.mock.calls.map((call) => `${call.arguments[0].body}`);
+  assert.deepEqual(bodies, ["token=old", ""]);
+});
+
+for (const [problem, outcome] of Object.entries({
+  busy: () => ({ status: 503, json: async () => ({ error: "busy", retry_after_ms: 60_000 }) }),
+  unreachable: () => Promise.reject(new DOMException("late", "TimeoutError")),
+})) {
+  test(`a page that waits for a token asks rarely, and sends no probe: ${problem}`, async (t) => {
+    const { page, accounts } = await pageWithToken(t);
+    page.respond = () => new Promise((resolve) => setTimeout(resolve, 15_000)).then(outcome);
+    await page.wait(330);
+    page.probed = [];
+    await page.wait(165);
+    assert.deepEqual(page.probed, ["/accounts/token", "/accounts/token"]);
+    assert.equal(accounts.db.problem, problem);
+  });
+}
+
+test("a load balancer is checked later after a token has waited in its queue", async (t) => {
+  const slowToken = () => new Promise((resolve) => setTimeout(resolve, 10_000, "token"));
+  const page = outage(t, blocked, { getToken: Object.assign(slowToken, { mayQueue: true }) });
+  globalThis.WebSocket = class {
+    close() {}
+  };
+  await page.wait(30);
+  assert.deepEqual(page.probed, []);
+  await page.wait(5);
+  assert.equal(page.probed[0], "https://a/prefix/readyz");
+});
+
+test("a load balancer that responds to no check in time gets none for a minute", async (t) => {
+  const late = () => new Promise((resolve) => setTimeout(resolve, 5000)).then(blocked);
+  const page = outage(t, late, { userAgent: "Chrome/140.0" });
+  globalThis.WebSocket = class {
+    close() {}
+  };
+  await page.wait(10);
+  page.probed = [];
+  await page.wait(55);
+  assert.deepEqual(page.probed, []);
+  await page.wait(20);
+  assert.ok(page.probed.length);
 });
 
 test("only the first check of a load balancer has the sticky cookie", (t) => {
