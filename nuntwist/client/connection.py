@@ -576,11 +576,12 @@ class ReconnectingSession:
     def _begin_outage(self, check_seconds: float) -> None:
         """Wait until the node has its engine again, or another node is ready."""
         if self._outage is None:
-            if self.status != "online":
-                # A session that lacks some of its watches has nothing to continue.
+            urls = [websocket_url(url) for url in self.settings.urls]
+            # A new connection waits only after each URL was tried, and before its first watch.
+            may_wait = self.status == "online" if self._is_ready else self._failures >= len(urls)
+            if not may_wait:
                 self.lost(NO_ENGINE)
                 return
-            urls = [websocket_url(url) for url in self.settings.urls]
             others = [url for url in urls if url != websocket_url(self._url)]
             self._outage = OutageWatchdog(
                 self._host,
@@ -598,11 +599,14 @@ class ReconnectingSession:
         if self._outage is None:
             return
         self._stop_outage_watchdog()
-        self.presence.reconnected()
         self.requests.make_backlog()
-        self._send_waiting()
-        self.state.retry_refused()
-        self._set_online()
+        if self.state.is_connected:
+            self.presence.reconnected()
+            self._send_waiting()
+            self.state.retry_refused()
+            self._set_online()
+        elif self._is_ready:
+            self._catch_up()
 
     def _stop_outage_watchdog(self) -> None:
         if self._outage is not None:
@@ -743,6 +747,10 @@ class ReconnectingSession:
         if self._is_ready:
             return
         self._is_ready = True
+        if self._outage is None:
+            self._catch_up()
+
+    def _catch_up(self) -> None:
         # Send queued writes before resuming watches, so that their first results include them.
         self.presence.reconnected()
         self._send_waiting()

@@ -263,6 +263,7 @@ class SubscriptionState:
     :param leave: called with the reason when the node refuses a watch for now. It drops the
         connection, or later calls :meth:`retry_refused`.
     :param settled: called whenever the last pending ``watch`` request gets its response.
+    :ivar is_connected: whether the subscriptions were requested on the present connection.
     :ivar position: the resume token: the point in the node's log up to which the active
         subscriptions have received all changes.
     """
@@ -274,7 +275,7 @@ class SubscriptionState:
         self._leave = leave
         self._settled = settled
         self.position = ""
-        self._is_connected = False
+        self.is_connected = False
         self._asking = 0
         self._by_pattern: dict[str, list[Subscription]] = {}
         self._prefix_lengths: Counter[int] = Counter()
@@ -298,7 +299,7 @@ class SubscriptionState:
         self._by_pattern.setdefault(pattern, []).append(subscription)
         if pattern.endswith("*"):
             self._prefix_lengths[len(pattern) - 1] += 1
-        if self._is_connected:
+        if self.is_connected:
             self._request(subscription)
 
     def end(self, subscription: Subscription, error: NuntwistError) -> None:
@@ -316,7 +317,7 @@ class SubscriptionState:
             del self._by_pattern[pattern]
         if pattern.endswith("*"):
             self._prefix_lengths -= Counter([len(pattern) - 1])
-        if self._is_connected and all(other.query != query for other in others):
+        if self.is_connected and all(other.query != query for other in others):
             self._requests.ask("unwatch", subscription.target, lambda _: None)
         subscription.wake()
 
@@ -335,7 +336,7 @@ class SubscriptionState:
     def resume(self) -> None:
         """Resubscribe on a new connection. Each watch resumes from the point in the node's log up
         to which it has received all changes."""
-        self._is_connected = True
+        self.is_connected = True
         by_position: dict[str, list[Subscription]] = {}
         others = []
         for other in self:
@@ -359,7 +360,7 @@ class SubscriptionState:
     def lost(self) -> None:
         """Handle a lost connection: suspend all subscriptions, and discard the changes received
         since the last resume token. The node sends them again when the watches resume."""
-        self._is_connected = False
+        self.is_connected = False
         self._asking = 0
         self._refused = {}
         self._changes = {}
@@ -419,7 +420,7 @@ class SubscriptionState:
             for subscription in wanted:
                 self._begin(subscription, outcome)
             self._complete(outcome.position, dict.fromkeys(wanted))
-            if then is not None and then.error is None and self._is_connected:
+            if then is not None and then.error is None and self.is_connected:
                 self._ask([then], outcome.position)
         elif not subscriptions or (
             isinstance(outcome, TEMPORARY) and not isinstance(outcome, RateLimited)
@@ -436,7 +437,7 @@ class SubscriptionState:
             # The error does not say which pattern was refused, so request each separately.
             for subscription in wanted:
                 self._request(subscription)
-        if self._is_connected and not self._asking:
+        if self.is_connected and not self._asking:
             self._settled()
 
     def _begin(self, subscription: Subscription, response: Body) -> None:

@@ -44,7 +44,7 @@ from nuntwist.pipeline.idempotency import IdempotencyTable
 from nuntwist.pipeline.revocation import Access
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.requests import Credentials, Visitor
-from nuntwist.protocol.calls.results import Authenticated, LoggedIn
+from nuntwist.protocol.calls.results import Authenticated, LoggedIn, Paused
 from nuntwist.protocol.classic.encoding import FRAMES
 from nuntwist.sessions.session import Session
 
@@ -58,6 +58,9 @@ LOCAL_ADMIN_ONLY = (
 MAX_CREDENTIALS: Final = MAX_TOKEN + (8 << 10)
 """The maximum total bytes of a login's token and names, which stay in memory while the login
 waits."""
+NEWCOMER_CHECKS_PER_SECOND: Final = 10
+"""The rate of health checks for clients that arrive during a pause. It is low because the size of
+their crowd is not known before the next notice."""
 _CLOSED: Final = Error(ErrorKind.UNAVAILABLE, b"the connection is closed")
 _Refuse = Callable[[Session, StoredDatabase, bytes, Callable[[], str]], Deferred[None]]
 _logger = Logger()
@@ -151,6 +154,8 @@ class Logins:
             rights = b"rules" if principal.is_visitor else session.identity.policy.text
             name = session.identity.idempotency_name(session.identity.name)
             saved = None if name is None else self.idempotency.find(database, name)
+            if given.can_pause and session.identity.login_index is None:
+                self._pause_if_cut_off(session, database)
             session.identity.note_login(self.journal.visible, given.can_pause)
             return LoggedIn(
                 resumed=saved is not None,
@@ -189,6 +194,13 @@ class Logins:
             return self._throttled(session, self._use_as_admin, sent).addCallback(logged_in)
         names = (user, token) if user else (token, b"")
         return self.use_db(session, given.database, *names).addCallback(logged_in)
+
+    def _pause_if_cut_off(self, session: Session, database: StoredDatabase) -> None:
+        """Tell a new client to wait for the end of an outage. Otherwise its watches would be
+        refused, and a crowd would keep reconnecting."""
+        if self.journal.is_paused and self.journal.staleness is Staleness.CUT_OFF:
+            check_seconds = 1 + len(database.selected) // NEWCOMER_CHECKS_PER_SECOND
+            self.batches.send_notice(session, Paused(check_seconds))
 
     def cancel_wait(self, session: Session) -> None:
         """Drop the login of a closed session, if it is delayed after failed logins or waits for an

@@ -141,6 +141,8 @@ export class Connection {
   #balancer;
   /** It exists while the node has paused the session. @type {OutageWatchdog | undefined} */
   #outage;
+  /** Lets a login continue that has waited for the end of a pause. @type {(value?: any) => void} */
+  #onResumed = () => {};
   /** Whether the watches have caught up on this socket. */
   #hasCaughtUp = false;
   /** The chunks of uploads that are in flight. @type {Set<AbortController>} */
@@ -480,9 +482,10 @@ export class Connection {
   /** Wait until the node has its engine again, or another node is ready.
    * @param {number} spread the time over which clients spread their checks, in milliseconds */
   #pause(spread) {
-    // A session that lacks some of its watches has nothing to continue.
-    if (!this.#hasCaughtUp) return this.reconnect(0, "unavailable");
     const { url } = this.#settings;
+    // A new socket waits only after each URL was tried, and before it has requested its watches.
+    const mayWait = this.isReady ? this.#hasCaughtUp : this.#failures >= url.length;
+    if (!mayWait) return this.reconnect(0, "unavailable");
     const others = url.filter((address) => address !== this.#address);
     this.#outage ??= new OutageWatchdog(others.length ? others : url, this.#move);
     this.#outage.spreadOver(spread);
@@ -493,6 +496,7 @@ export class Connection {
     if (!this.#outage) return;
     this.#outage.stop();
     this.#outage = undefined;
+    if (!this.isReady) return this.#onResumed();
     this.#events.onResume();
     this.#events.onStatus("online");
   }
@@ -637,6 +641,11 @@ export class Connection {
     } catch (/** @type {any} */ error) {
       if (socket === this.socket) this.#failLogin(error);
       return;
+    }
+    if (socket === this.socket && this.isPaused) {
+      await new Promise((resolve) => {
+        this.#onResumed = resolve;
+      });
     }
     if (socket !== this.socket) return;
     this.#loginFailure = "";

@@ -4,12 +4,7 @@ Usually all nodes lose the engine together, so a client gains nothing by reconne
 would need minutes to return. The node therefore *pauses* the sessions whose clients support that.
 They keep their watches, hold their writes back, and check over HTTP whether another node is ready.
 
-::
-
-    serving ──writes are about to fail──▶ paused ──too long, or commits stall──▶ sent away
-       ▲                                    │                                       │
-       └──────────── the engine is back ────┴───────────────────────────────────────┘
-
+A client that logs in at a cut-off node is paused too, and begins its watches afterwards.
 docs/reference/json.md describes the messages.
 """
 
@@ -30,6 +25,9 @@ from nuntwist.sessions.session import Session
 
 PAUSE_AFTER_SECONDS: Final = WRITE_SECONDS - 1.0
 """A pause begins before the first write times out, because its client would reconnect."""
+STALLED_SECONDS: Final = WRITE_SECONDS + 6.0
+"""A former primary with uncommitted writes sends its clients away. It pauses those that still come
+after this time, by which another node would have taken over."""
 MAX_PAUSE_SECONDS: Final = 300.0
 """A pause ends after this time, because a proxy may hide the ready nodes from health checks."""
 REPEAT_SECONDS: Final = 20.0
@@ -64,20 +62,22 @@ class OutageSessions:
         self._engine_health = engine_health
         self._accepts_writes = accepts_writes
         self._clock = clock
-        self._paused_at: float | None = None  # This stays set after the clients were sent away.
+        self._paused_at: float | None = None  # This stays set after a pause has reached its limit.
+        self._began_stalled = False
         self._notified_at = -math.inf
         self._was_current = False  # Whether this node was current at the last notice.
 
     def update(self) -> None:
         """Begin, continue or end the pause. Call this several times a second."""
         if self._paused_at is None:
-            if self._is_pause_due() and self._can_keep_watches():
+            if self._is_pause_due():
                 self._pause()
             return
         duration = self._clock.seconds() - self._paused_at
         if self._has_recovered():
             self._resume()
         elif not self._can_keep_watches():
+            self._paused_at = None
             self.send_away("its data may have to be replaced")
         elif duration >= MAX_PAUSE_SECONDS:
             self.send_away(f"the outage has lasted {MAX_PAUSE_SECONDS:g} s")
@@ -92,9 +92,11 @@ class OutageSessions:
             self._replica.state.end_json_watches()
 
     def _is_pause_due(self) -> bool:
-        if self._engine_health.away is None:
+        if self._engine_health.away is None or self._journal.staleness is Staleness.STARTING:
             return False
         silence = self._clock.seconds() - self._engine_health.responded_at
+        if self._journal.is_stalled:
+            return silence >= STALLED_SECONDS and not self._is_current
         return silence >= PAUSE_AFTER_SECONDS or not self._accepts_writes()
 
     @property
@@ -109,11 +111,14 @@ class OutageSessions:
         return has_waited or self._accepts_writes()
 
     def _can_keep_watches(self) -> bool:
-        # During a stall, a notice would queue behind the changes that are not committed.
-        return self._journal.staleness is not Staleness.STARTING and not self._journal.is_stalled
+        # A notice would queue behind changes that are not committed. A pause that began during the
+        # stall has no watches, and so no such changes.
+        is_blocked = self._journal.is_stalled and not self._began_stalled
+        return self._journal.staleness is not Staleness.STARTING and not is_blocked
 
     def _pause(self) -> None:
         self._paused_at = self._clock.seconds()
+        self._began_stalled = self._journal.is_stalled
         self._journal.is_paused = True
         _logger.warn(
             "this node keeps its clients waiting for the engine, for up to {seconds:g} s; they move"

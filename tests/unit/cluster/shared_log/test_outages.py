@@ -241,7 +241,7 @@ def test_a_pause_has_a_limit(nodes: EngineSet, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("written_at", [1.0, 8.0])
-def test_a_primary_with_an_uncommitted_write_sends_its_clients_away(
+def test_a_primary_with_an_uncommitted_write_sends_its_clients_away_and_then_lets_them_wait(
     nodes: EngineSet, written_at: float
 ) -> None:
     watcher = Page(nodes, 1)
@@ -252,7 +252,13 @@ def test_a_primary_with_an_uncommitted_write_sends_its_clients_away(
     writer.write("increment", key="news/1", by=1)
     nodes.run(15.0 - written_at)
     assert watcher.connections > 1
+    nodes.run(15.0)
+    connections = watcher.connections
+    nodes.run(40.0)
     assert not watcher.has_received("news/1")
+    end_outage(nodes)
+    assert watcher.has_received("news/1")
+    assert watcher.connections == connections
 
 
 def test_a_node_that_finds_the_log_shortened_sends_its_clients_away(nodes: EngineSet) -> None:
