@@ -70,7 +70,7 @@ class StalenessTracker:
         if self._journal.staleness is Staleness.CURRENT:
             self._journal.staleness = Staleness.CUT_OFF
             _logger.warn(
-                "this node gets no changes from a primary, so it has told its watchers to look for"
-                " another node; it still serves reads. Check the other nodes and the network"
+                "this node gets no changes from a primary, and has told its watchers so; it still"
+                " serves reads. Check the other nodes or the engine, and the network"
             )
             self._replica.state.end_json_watches()
