@@ -284,6 +284,7 @@ class ReconnectingSession:
         self._quiet_ticks = 0  # The ticks since the node last sent anything.
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
         self._needs_token = False  # Whether this attempt to connect has no token yet.
+        self._token_error: NuntwistError | None = None  # Replaces the login of this attempt.
         self._is_open = False  # Whether the WebSocket is open.
         self._is_ready = False  # Whether a login has succeeded on this WebSocket.
         self._is_logging_in = False
@@ -458,7 +459,10 @@ class ReconnectingSession:
         self._is_open = True
         self._unreachable = 0
         self._quiet_ticks = 0
-        self._log_in()
+        if self._token_error is None:
+            self._log_in()
+        else:
+            self._login_failed(self._token_error)
 
     def received(self, text: bytes) -> None:
         """Called with each message from the node."""
@@ -630,6 +634,10 @@ class ReconnectingSession:
         self._tokens.fetch(self._dial, self._token_failed)
 
     def _token_failed(self, error: NuntwistError) -> None:
+        if self._first_reply is not None and isinstance(error, Unauthorized):
+            # The network may be down, for which ``connect`` must raise ``Unavailable``.
+            self._dial(token_error=error)
+            return
         self._login_failed(error)
         if self.error is None:
             # The issuer of tokens may be down together with the node, and return with it.
@@ -639,7 +647,8 @@ class ReconnectingSession:
         self._disconnect(is_final=False)
         self._open()
 
-    def _dial(self) -> None:
+    def _dial(self, token_error: NuntwistError | None = None) -> None:
+        self._token_error = token_error
         self._needs_token = False
         urls = self.settings.urls
         self._timer = self._host.call_later(TICK_SECONDS, self._tick)

@@ -121,7 +121,8 @@ class TokenSource:
 
     def _log_in_if_new(self) -> None:
         # Many providers return their cached token until shortly before it expires.
-        if self.take() == self._expiring:
+        token = self.take()
+        if token == self._expiring:
             self.retry_renewal()
         else:
             self._log_in()

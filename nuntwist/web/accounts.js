@@ -31,9 +31,9 @@ const TIMEOUT_MS = 20_000;
 const LAST_BACK_OFF_MS = 60_000;
 /** The accounts server refuses a body with a longer token. */
 const MAX_PROOF_LENGTH = 1_000;
-/** A reconnect waits this long for a renewal, which a load balancer may have sent to a lost
+/** `getToken` waits this long for a renewal, which a load balancer may have sent to a lost or busy
  * instance. It then uses the old token, if that is still valid. */
-const RECONNECT_WAIT_MS = 2_000;
+const RENEWAL_WAIT_MS = 2_000;
 /** The `localStorage` key that stores the id of the account whose data may be in the offline
  * cache. */
 const ACCOUNT_ITEM = "account";
@@ -66,8 +66,9 @@ const post = async (path, fields = {}) => {
   if (ok && body) return body;
   if (body?.retry_after_ms) throw withBackOff(new Error(body.error), "busy", body.retry_after_ms);
   if (status === 429) {
-    const message = body?.error ?? "There are too many requests from your network.";
-    throw new NuntwistError({ message, data: { kind: "rate_limited" } });
+    // The accounts server explains its limits. A node that has no free connection does not.
+    if (!body?.error) throw withBackOff(new Error("The server is full."), "busy", 0);
+    throw new NuntwistError({ message: body.error, data: { kind: "rate_limited" } });
   }
   if (typeof body?.error === "string" && status !== 404) throw new Error(body.error);
   if (status >= 500) throw new Error(`The accounts server cannot be reached (status ${status}).`);
@@ -211,9 +212,9 @@ export class Accounts {
       try {
         this.#renewal ??= this.#renewWithLock();
         const renewal = this.#renewal;
-        const delay = new Promise((resolve) => setTimeout(resolve, RECONNECT_WAIT_MS));
+        const delay = new Promise((resolve) => setTimeout(resolve, RENEWAL_WAIT_MS));
         await Promise.race([renewal, delay]);
-        if (this.#db.status === "online" || Date.now() > this.#expires) await renewal;
+        if (Date.now() > this.#expires) await renewal;
       } catch (error) {
         // Ignore a failed renewal while the old token is valid. Do not log the error here, because
         // the JavaScript client logs the reason of a failed login once.

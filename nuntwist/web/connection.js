@@ -54,6 +54,8 @@ const MISSING_MS = 5_000;
  * with each failed WebSocket up to LAST_PROBING_MS. */
 const FIRST_PROBING_MS = 1000;
 const LAST_PROBING_MS = 70_000;
+/** The timeout of `getToken`. */
+const TOKEN_MS = 35_000;
 /** A token that no login has used serves further connection attempts for this time. */
 const KEEP_TOKEN_MS = 10_000;
 /** The back-off of a renewal starts at FIRST_RENEWAL_MS, and doubles. Near the expiry it shrinks to
@@ -114,7 +116,7 @@ export class Connection {
   /** Aborting this controller removes the listeners for browser events. */
   #listening = new AbortController();
   /** When `retryToken` was last renewed, or a probe was sent to renew it. */
-  #renewedAt = 0;
+  #retryTokenAt = 0;
   #failures = 0;
   #attempts = 0;
   /** The address of the latest attempt to connect. */
@@ -257,7 +259,7 @@ export class Connection {
   ask(method, params) {
     return new Promise((resolve, reject) => {
       const id = `${method} ${++this.#lastId}`;
-      this.#asked.set(id, { resolve, reject });
+      this.#asked.set(id, { method, resolve, reject });
       this.send({ id, method, params });
     });
   }
@@ -353,7 +355,8 @@ export class Connection {
     // A chunk that was aborted at the disconnect could be retried at the old address.
     for (const chunk of this.#chunks) chunk.abort();
     const last = this.#unreachable.get(address);
-    const duration = last ? Math.min(LAST_PROBING_MS, 2 * last.duration) : FIRST_PROBING_MS;
+    const longest = this.#lacksToken ? LAST_RETRY_MS : LAST_PROBING_MS;
+    const duration = last ? Math.min(longest, 2 * last.duration) : FIRST_PROBING_MS;
     this.#unreachable.set(address, { since: performance.now(), duration });
     const hasToken = Math.abs(Date.now() - (this.#fetchedAt ?? -Infinity)) < KEEP_TOKEN_MS;
     if (hasToken || !this.#settings.getToken) this.#dial(address);
@@ -366,7 +369,9 @@ export class Connection {
     const fetching = this.#fetchToken();
     this.#preparing = fetching;
     const isCurrent = () => fetching === this.#preparing;
-    const isDown = async () => isCurrent() && (await probeScript(address)) >= 500;
+    // A service worker would serve the client's script from its cache, so use another path.
+    const isDown = async () =>
+      isCurrent() && (await fetchHead(address, "healthz", OPEN_MS)).status >= 500;
     // An offline page must not wait for a `getToken` that keeps retrying.
     const patience = globalThis.navigator?.onLine === false ? 0 : SLOW_OPEN_MS;
     this.#slowOpen = setTimeout(async () => {
@@ -380,16 +385,17 @@ export class Connection {
       this.#given = token;
       this.#fetchedAt = Date.now();
       this.#lacksToken = false;
+      this.#dial(address);
     } catch (/** @type {any} */ error) {
       const backOff = this.#mayQueue && error.backOff;
       const isUnreachable = !backOff && (await isDown());
       if (!isCurrent()) return;
+      this.#fetchedAt = undefined;
       this.#lacksToken = true;
       if (!isUnreachable) this.#unreachable.delete(address);
-      if (backOff) return this.reconnect(backOff.ms, backOff.problem);
-      return this.#failLogin(error);
+      if (backOff) this.reconnect(backOff.ms, backOff.problem);
+      else this.#failLogin(error);
     }
-    this.#dial(address);
   }
 
   /** Whether `getToken` is that of `Accounts`. Its request may wait in the queue of a busy node,
@@ -404,7 +410,7 @@ export class Connection {
     const began = performance.now();
     return new Promise((resolve, reject) => {
       clearTimeout(this.#tokenTimer);
-      this.#tokenTimer = setTimeout(() => reject(new Error("getToken has timed out")), SILENCE_MS);
+      this.#tokenTimer = setTimeout(() => reject(new Error("getToken has timed out")), TOKEN_MS);
       // The function may use the database, so `connect` must return first.
       Promise.resolve()
         .then(() => (this.ended ? undefined : getToken?.()))
@@ -439,13 +445,13 @@ export class Connection {
 
   /** Open a WebSocket. @param {string} address */
   #dial(address) {
-    this.#preparing = undefined;
     const { database, url } = this.#settings;
     // The node ignores the query string; a proxy can use it to route to a replica set.
     const query = `?database=${encodeURIComponent(database)}`;
     const Socket = this.#settings.WebSocket ?? WebSocket;
     /** @type {WebSocket} */
     const socket = new Socket(address + query);
+    this.#preparing = undefined;
     this.socket = socket;
     this.#watchdog = this.#balancer ?? new Watchdog(url, address, this.#move);
     this.#balancer?.start();
@@ -624,7 +630,7 @@ export class Connection {
       this.login = response;
       this.#given = given;
       this.retryToken = response.retry_token;
-      this.#renewedAt = Date.now();
+      this.#retryTokenAt = Date.now();
       this.#token = (response.roles && (response.token ?? token)) ?? "";
       this.#ahead = ahead;
       await this.#events.onUser(login.user, login.roles);
@@ -695,7 +701,7 @@ export class Connection {
     this.#watchdog?.received(id != null);
     this.#resetIdleTimer();
     // A refused renewal has its own retries, which keep the connection.
-    const isRenewal = this.isReady && `${id}`.startsWith("login");
+    const isRenewal = this.isReady && this.#asked.get(id)?.method === "login";
     const mayRetry = error?.data.retry && !isRenewal;
     if (mayRetry && error.data.kind === "rate_limited") {
       return this.#events.onNotDone(id, error.data.retry_after_ms);
@@ -726,10 +732,10 @@ export class Connection {
     const index = position?.split("-")[1];
     if (index) {
       this.retryToken = this.retryToken.replace(/^\d+/, index);
-      this.#renewedAt = Date.now();
-    } else if (method === "message" && Date.now() > this.#renewedAt + SILENCE_MS) {
+      this.#retryTokenAt = Date.now();
+    } else if (method === "message" && Date.now() > this.#retryTokenAt + SILENCE_MS) {
       // Published messages have no position, and keep the idle timer from sending a probe.
-      this.#renewedAt = Date.now();
+      this.#retryTokenAt = Date.now();
       this.probe();
     }
   }

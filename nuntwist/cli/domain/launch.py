@@ -37,12 +37,13 @@ def main(arguments: Sequence[str]) -> None:
     # Without its settings, a node would start with the default password.
     if not options.settings.is_file():
         sys.exit(f"There is no {options.settings}.")
-    # The accounts server does not read the node's settings, so sign-up would stay open unnoticed.
-    if options.command[:1] == ["start"] and "ACCOUNTS_SIGN_UP" in environment:
-        sys.exit(
-            "ACCOUNTS_SIGN_UP has no effect in the node's settings. Move it to"
-            " /etc/nuntwist/accounts.env, and run systemctl restart accounts nuntwist."
-        )
+    # The accounts server does not read the node's settings, so it would keep its default unnoticed.
+    for name in ("ACCOUNTS_SIGN_UP", "ACCOUNTS_TOKEN_SECONDS"):
+        if options.command[:1] == ["start"] and name in environment:
+            sys.exit(
+                f"{name} has no effect in the node's settings. Move it to"
+                " /etc/nuntwist/accounts.env, and run systemctl restart accounts nuntwist."
+            )
 
     address = environment.get("NUN_HTTP_ADDR", "")
     if options.command[:1] != ["start"] and _PLAIN_ADDRESS.fullmatch(address):

@@ -150,7 +150,7 @@ test("a token that fails together with its node is fetched rarely, but right aft
   const page = outage(t, blocked, { userAgent: "Chrome/140.0", getToken });
   assert.deepEqual(await page.wait(40), []);
   assert.equal(page.db.problem, "unreachable");
-  assert.ok(getToken.mock.callCount() <= 6);
+  assert.ok(getToken.mock.callCount() <= 7);
   getToken.mock.mockImplementation(() => "token");
   page.respond = () => ({ status: 200 });
   assert.ok((await page.wait(1)).length);
@@ -220,6 +220,42 @@ test("a reconnect uses a valid token of the accounts server while its renewal ha
   accounts.getToken().then((token) => tokens.push(token));
   await page.wait(3);
   assert.deepEqual(tokens, ["old"]);
+});
+
+test("a page that is online gets its valid token while the renewal hangs", async (t) => {
+  const { page, accounts } = await pageWithToken(t);
+  accounts.db.close();
+  accounts.db.status = "online";
+  page.respond = () => new Promise(() => {});
+  await page.wait(160);
+  assert.equal(await Promise.race([accounts.getToken(), page.wait(3)]), "old");
+});
+
+test("a full node that refuses the request for a token is busy", async (t) => {
+  const { page, accounts } = await pageWithToken(t);
+  page.respond = () => ({ status: 429, json: blocked });
+  await page.wait(340);
+  assert.equal(accounts.db.problem, "busy");
+});
+
+test("a token is fetched every 15 s if the probes are blocked", async (t) => {
+  t.mock.method(console, "error", () => {});
+  const getToken = t.mock.fn(blocked);
+  const page = outage(t, blocked, { userAgent: "Chrome/140.0", getToken });
+  await page.wait(75);
+  getToken.mock.mockImplementation(() => "token");
+  assert.ok((await page.wait(17)).length);
+});
+
+test("a WebSocket that the browser forbids is reported after the token", async (t) => {
+  const logged = t.mock.method(console, "error", () => {});
+  const page = outage(t, blocked, { getToken: () => "token" });
+  globalThis.WebSocket = function () {
+    throw new Error("insecure");
+  };
+  await page.wait(5);
+  assert.equal(page.db.problem, "unreachable");
+  assert.match(`${logged.mock.calls[0].arguments}`, /insecure/);
 });
 
 test("a renewal presents its token, unless that has expired", async (t) => {

@@ -136,6 +136,8 @@ async def test_connect_says_why_it_has_failed(adapter: Any, url: str) -> None:
             await done(adapter.connect("http://127.0.0.1:1", "board", token="tok"))
         with pytest.raises(client.Unauthorized, match="ZeroDivisionError"):
             await done(adapter.connect(url, "board", get_token=lambda: 1 / 0))
+        with pytest.raises(client.Unavailable, match=":1: the connection was refused"):
+            await done(adapter.connect("http://127.0.0.1:1", "board", get_token=lambda: 1 / 0))
         with socket.create_server(("127.0.0.1", 0)) as silent:
             address = f"http://127.0.0.1:{silent.getsockname()[1]}"
             with pytest.raises(client.Timeout):
