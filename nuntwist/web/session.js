@@ -189,6 +189,8 @@ export class Session {
       onDisconnect: () => {
         this.requests.lost();
         this.state.disconnect();
+        // Writes that were made while the watches were resuming have not been shown yet.
+        if (this.pending.size && !this.connection.ended) this.#watches.notifySoon();
       },
       onEnd: (error, isRefused) => {
         this.outbox.leave();

@@ -501,6 +501,27 @@ const commuter = async (settings) => {
   return { page, socket, leave };
 };
 
+test("a write that is made while the watches resume is shown if that connection fails", async () => {
+  let token = "board-token";
+  const page = open({ getToken: () => token });
+  const states = await record(page, "resuming");
+  const first = sockets.at(-1);
+  const { send } = first.constructor.prototype;
+  let isResuming = false;
+  first.constructor.prototype.send = function (text) {
+    if (text.includes("resuming")) isResuming = true;
+    else send.call(this, text);
+  };
+  first.cut();
+  await until(() => isResuming);
+  page.set("resuming", 1).catch(() => {});
+  await turn();
+  first.constructor.prototype.send = send;
+  token = new Promise(() => {});
+  sockets.at(-1).cut();
+  await until(() => states.at(-1) === 1);
+});
+
 test("a client sees its offline writes, and their confirmation changes nothing", async () => {
   const { page, leave } = await commuter(), counts = [];
   await page.transaction([{ key: "own/b", value: { x: 1 } }, { key: "own/c", value: 1 }, { key: "own/d", value: 0 }]);
