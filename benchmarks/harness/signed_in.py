@@ -247,9 +247,14 @@ class SignedInPage:
 
     async def _start_session(self) -> None:
         await self._log_in()
+        if self._looking:
+            await asyncio.wait([self._looking])
         watches = [self._ask("watch", patterns=[one], **self._since) for one in self._patterns]
         for watch in watches:
-            self._since = {"since": (await watch)["position"]}
+            result = await watch
+            if not result:
+                raise ConnectionError("paused")
+            self._since = {"since": result["position"]}
         self._failures = 0
         self._moves = 0
         self._crowd.online.add(self)
@@ -358,7 +363,7 @@ class SignedInPage:
         elif params.get("event") == "token-expiring":
             self._tasks.create_task(self._renew())
         elif params.get("event") == "paused":
-            if self not in self._crowd.online:
+            if self not in self._crowd.online and not self._failures:
                 raise ConnectionError("paused")
             self._pause_interval = float(params["text"])
             self._looking = self._looking or self._tasks.create_task(self._look_for_ready_node())
