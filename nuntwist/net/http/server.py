@@ -35,6 +35,7 @@ from nuntwist.net.busy_response import busy_response
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.connection_limits import OVERLOADED, ConnectionPolicy
 from nuntwist.net.connection_slots import IdleState, slot_of
+from nuntwist.net.fast_reactor import postponed_reads
 from nuntwist.net.http import heads
 from nuntwist.net.http.heads import HEAD_TOO_LARGE
 from nuntwist.net.http.request import HttpRequest
@@ -56,6 +57,9 @@ _FIRST_TOKEN: Final = re.compile(
     rb"POST /accounts/token HTTP/1\.[01]\r\n(?:.*\n){0,30}?(?i:content-length): 0\r"
 )
 """Matches a newcomer's request for a token. That of a renewal has a body."""
+_IMPATIENT: Final = (b"POST /accounts/token ", b"HEAD /readyz ")
+"""The requests that pages give up and repeat. A node that is behind skips those whose client has
+left, or it might never reach one that is still awaited."""
 PIECE: Final = 2048
 """The number of bytes passed to Twisted's parser at a time. It is small because the parser needs
 about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""
@@ -192,6 +196,9 @@ class HttpConnection(HTTPChannel):
             )
             self.refuse(b"400 Bad Request", NO_TLS + b"\n")
             return
+        may_be_stale = is_idle and data.startswith(_IMPATIENT) and self._is_node_behind()
+        if may_be_stale and abort_if_abandoned(self.transport):
+            return
         if not self._has_begun and _PROBE.fullmatch(data):
             # Health checks bypass the scheduler, because a supervisor restarts a node that responds
             # late. Only the first request of a connection may bypass it, so a flood of health
@@ -205,6 +212,10 @@ class HttpConnection(HTTPChannel):
             self.transport.pauseProducing()
         self._parse()
         self.count_input()
+
+    def _is_node_behind(self) -> bool:
+        reactor = getattr(self.transport, "reactor", None)
+        return self.site.pipeline.scheduler.is_overloaded or postponed_reads(reactor) > 0
 
     def count_input(self) -> None:
         """Count all input that this connection holds towards the memory limit."""
@@ -305,7 +316,7 @@ class HttpConnection(HTTPChannel):
 
     def _feed_in_turn(self) -> None:
         self._is_queued = False
-        if _FIRST_TOKEN.match(self._input) and abort_if_abandoned(self.transport):
+        if self._input.startswith(_IMPATIENT) and abort_if_abandoned(self.transport):
             return
         if self._input and not self._must_wait():
             self.transport.resumeProducing()

@@ -176,3 +176,18 @@ def test_requests_for_first_tokens_do_not_overtake_admitted_clients() -> None:
     rush.clock.advance(5.0)
     assert all(b"token" in transport.value() for transport in crowd)
     assert not abandoned.value()
+
+
+@pytest.mark.parametrize("postponed", [0, 100])
+@pytest.mark.parametrize("line", [b"HEAD /readyz", b"POST /accounts/token"])
+def test_only_a_node_that_is_behind_skips_the_request_of_a_closed_connection(
+    monkeypatch: pytest.MonkeyPatch, line: bytes, postponed: int
+) -> None:
+    monkeypatch.setattr("nuntwist.net.http.server.postponed_reads", lambda _: postponed)
+    rush = Rush()
+    protocol, transport = rush.connect("10.0.0.2", data=b"")
+    transport.connected = True
+    transport.getHandle = lambda: Mock(recv=lambda *_: b"")
+    protocol.dataReceived(line + b" HTTP/1.1\r\n\r\n")
+    rush.clock.advance(1.0)
+    assert bool(transport.value()) == (not postponed)
