@@ -288,10 +288,13 @@ def fast_loop(reactor: Any, clock: IClock) -> FastLoop | None:
     return FastLoop(reactor, clock) if type(reactor) is EPollReactor else None
 
 
-def postponed_reads(reactor: Any) -> int:
-    """Return how many connections have input that a reactor has had no time to read."""
+def postponed_reads(reactor: Any, at_least_seconds: float = 0.0) -> int:
+    """Return how many connections have input that a reactor has had no time to read.
+
+    :param at_least_seconds: return 0 if the reactor has caught up within this time.
+    """
     loop = getattr(getattr(reactor, "doIteration", None), "__self__", None)
-    return loop.postponed_count if isinstance(loop, FastLoop) else 0
+    return loop.postponed_count(at_least_seconds) if isinstance(loop, FastLoop) else 0
 
 
 def _is_client(selectable: object) -> bool:
@@ -310,14 +313,17 @@ class FastLoop:
         self._is_running = False
         self._next_bulk = 0
         self._postponed: dict[int, None] = {}
+        self._behind_since = 0.0
         self._calls: list[Callable[[], None]] = []
         # These connections are lost, and wait for their cleanup. They still count towards the
         # connection limit, which therefore bounds their number.
         self._lost: OrderedDict[FastTransport, BaseException] = OrderedDict()
 
-    @property
-    def postponed_count(self) -> int:
-        """The number of connections that the last iteration has left unread."""
+    def postponed_count(self, at_least_seconds: float) -> int:
+        """Count the connections that the last iteration has left unread; see
+        :func:`postponed_reads`."""
+        if at_least_seconds and monotonic() < self._behind_since + at_least_seconds:
+            return 0
         return len(self._postponed)
 
     def install(self) -> None:
@@ -428,6 +434,8 @@ class FastLoop:
             yield descriptor, events[descriptor]
             if monotonic() > deadline:
                 break
+        if not earlier:
+            self._behind_since = deadline
         self._postponed = dict.fromkeys(chain(waiting, late))
 
     def _read_bulk(self, descriptors: list[int]) -> None:

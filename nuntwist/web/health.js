@@ -220,6 +220,7 @@ export class BalancerWatchdog {
   /** Record that the session has caught up, which ends the back-off. */
   online() {
     this.#moves = 0;
+    this.#quietUntil = 0;
     this.#restart();
   }
 

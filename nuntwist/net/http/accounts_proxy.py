@@ -59,6 +59,8 @@ TIMEOUT_SECONDS: Final = 60
 TOKEN_WAIT_SECONDS: Final = 15
 """How long a request for a token may wait. A page gives up after 20 s, so a longer queue would
 serve only requests that are about to be abandoned."""
+BACKLOG_SECONDS: Final = 0.5
+"""The node is behind if it has had unread input for this long without a break."""
 PAUSE_SECONDS: Final = 0.25
 """The time between two newcomers while the node is behind."""
 RETRY_SPACING_SECONDS: Final = 0.05
@@ -191,7 +193,9 @@ class AccountsProxy:
             return
         except Overloaded as refusal:
             policy.report("accounts_failed", peer, str(refusal))
-            retry_seconds = self._newcomers.book_retry() if limiter is self._newcomers else 0.0
+            # Status 429 is for an address that floods the queue, which must not delay the others.
+            has_waited = limiter is self._newcomers and refusal.status != 429
+            retry_seconds = self._newcomers.book_retry() if has_waited else 0.0
             _send_error(request, refusal.status, retry_seconds)
             return
         if response is None:
@@ -210,7 +214,9 @@ def accounts_proxy(
     endpoint = HostnameEndpoint(reactor, url.hostname or "", url.port or 80)
 
     def count_waiting() -> int:
-        return scheduler.waiting_addresses + postponed_reads(reactor)
+        # A busy application has long queues for moments, which must not slow down its newcomers.
+        queued = scheduler.waiting_addresses if scheduler.is_overloaded else 0
+        return queued + postponed_reads(reactor, at_least_seconds=BACKLOG_SECONDS)
 
     return AccountsProxy(endpoint, scheduler.clock, keys, count_waiting)
 

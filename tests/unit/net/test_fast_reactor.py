@@ -73,6 +73,7 @@ def test_a_burst_delays_neither_peers_nor_timers_nor_later_clients(
     assert PEER in read
     assert len(read) < 30
     assert fast_reactor.postponed_reads(reactor) == len(ready)
+    assert fast_reactor.postponed_reads(reactor, at_least_seconds=0.5) == 0
     ready[LATECOMER] = 1
     reactor.doIteration(0.0)
     assert LATECOMER in read
