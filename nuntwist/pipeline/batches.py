@@ -11,7 +11,7 @@ that are still held are replaced by errors (:mod:`nuntwist.commit.stalls`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from nuntwist.base.log_entry import KEY, LogEntry
@@ -106,6 +106,13 @@ class Batches:
         :param index: the log index that must be visible before the notice is sent, if any.
         """
         self._delivery.add_event((session,), session.encoding.notice(notice), index)
+        self._scheduler.open_turn()
+
+    def send_notice_now(self, sessions: Iterable[Session], notice: Notice) -> None:
+        """Send a notice that reveals no data, ahead of any output that waits for a commit."""
+        self.commit()
+        for session in sessions:
+            self._delivery.send(session, session.encoding.notice(notice), at_once=False)
         self._scheduler.open_turn()
 
     def cut_off(self, session: Session) -> None:

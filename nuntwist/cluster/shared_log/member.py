@@ -40,6 +40,7 @@ from nuntwist.cluster.shared_log.catch_up import FollowerCatchUp
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS, EngineHealth
 from nuntwist.cluster.shared_log.entries import (
+    CALL_SECONDS,
     Claimant,
     Contradiction,
     Shortfall,
@@ -66,6 +67,9 @@ RETRY_SECONDS: Final = 0.1
 """The pause after a call to NATS or PostgreSQL has failed."""
 REFUSED_SECONDS: Final = 0.5
 """The pause after NATS or PostgreSQL has refused an entry."""
+HEAD_START_SECONDS: Final = 2 * CALL_SECONDS
+"""After an outage, the other nodes leave the role to a connected former primary for this long. Its
+last call may still have to time out, and its clients would have to reconnect if it lost."""
 TROUBLE_SECONDS: Final = 5.0
 """The pause after an attempt to write a checkpoint has failed."""
 DRAIN_SECONDS: Final = 3.0
@@ -138,7 +142,9 @@ class SharedLogMember:
         peers.handlers[Standing] = self._standing_received
         self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
         self.losses = Losses(engine.loss_marker, clock)
-        self._outage = OutageSessions(self.replica, self.engine_health, self._accepts_writes, clock)
+        self._outage = OutageSessions(
+            self.replica, self.standings, self.engine_health, self._accepts_writes, clock
+        )
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
         self.running = False
         self._is_stopping = False
@@ -380,6 +386,10 @@ class SharedLogMember:
         # Restart the election timer, so that a primary which stepped down during the outage can
         # take the role again first. It may have records that the shared log lacks.
         self._takeover.wait_again()
+        newest = self.follower.newest
+        former = self.standings.get(newest.claimant.process) if newest else None
+        if former is not None and former.may_lead and not former.epoch_number:
+            self._not_before = self._clock.seconds() + HEAD_START_SECONDS
         # If this process was suspended during the call, the call may have timed out although NATS
         # or PostgreSQL responded. Ignore one such failure, and let the next call show whether there
         # is an outage.

@@ -19,15 +19,13 @@ from twisted.logger import Logger
 from nuntwist.base.clock import IClock
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS, EngineHealth
+from nuntwist.cluster.shared_log.standings import Standings
 from nuntwist.commit.journal import Staleness
 from nuntwist.protocol.calls.results import Paused, Resumed
 from nuntwist.sessions.session import Session
 
 PAUSE_AFTER_SECONDS: Final = WRITE_SECONDS - 1.0
 """A pause begins before the first write times out, because its client would reconnect."""
-STALLED_SECONDS: Final = WRITE_SECONDS + 6.0
-"""A former primary with uncommitted writes sends its clients away. It pauses those that still come
-after this time, by which another node would have taken over."""
 MAX_PAUSE_SECONDS: Final = 300.0
 """A pause ends after this time, because a proxy may hide the ready nodes from health checks."""
 REPEAT_SECONDS: Final = 20.0
@@ -53,17 +51,19 @@ class OutageSessions:
     def __init__(
         self,
         replica: Replica,
+        standings: Standings,
         engine_health: EngineHealth,
         accepts_writes: Callable[[], bool],
         clock: IClock,
     ) -> None:
         self._replica = replica
         self._journal = replica.journal
+        self._standings = standings
         self._engine_health = engine_health
         self._accepts_writes = accepts_writes
         self._clock = clock
-        self._paused_at: float | None = None  # This stays set after a pause has reached its limit.
-        self._began_stalled = False
+        self._paused_at: float | None = None  # This stays set after the clients were sent away.
+        self._had_successor = False
         self._notified_at = -math.inf
         self._was_current = False  # Whether this node was current at the last notice.
 
@@ -77,7 +77,6 @@ class OutageSessions:
         if self._has_recovered():
             self._resume()
         elif not self._can_keep_watches():
-            self._paused_at = None
             self.send_away("its data may have to be replaced")
         elif duration >= MAX_PAUSE_SECONDS:
             self.send_away(f"the outage has lasted {MAX_PAUSE_SECONDS:g} s")
@@ -95,9 +94,9 @@ class OutageSessions:
         if self._engine_health.away is None or self._journal.staleness is Staleness.STARTING:
             return False
         silence = self._clock.seconds() - self._engine_health.responded_at
-        if self._journal.is_stalled:
-            return silence >= STALLED_SECONDS and not self._is_current
-        return silence >= PAUSE_AFTER_SECONDS or not self._accepts_writes()
+        # A stalled primary refuses pings and new watches, which would make clients reconnect.
+        is_refusing = self._journal.is_stalled or not self._accepts_writes()
+        return is_refusing or silence >= PAUSE_AFTER_SECONDS
 
     @property
     def _is_current(self) -> bool:
@@ -106,19 +105,22 @@ class OutageSessions:
     def _has_recovered(self) -> bool:
         if self._engine_health.away is not None or not self._is_current:
             return False
+        if self._journal.is_stalled:
+            return False
         # Watches work without writes, as when the engine is full or no node can be the primary.
         has_waited = self._clock.seconds() >= self._engine_health.failed_at + ELECTION_SECONDS
         return has_waited or self._accepts_writes()
 
     def _can_keep_watches(self) -> bool:
-        # A notice would queue behind changes that are not committed. A pause that began during the
-        # stall has no watches, and so no such changes.
-        is_blocked = self._journal.is_stalled and not self._began_stalled
-        return self._journal.staleness is not Staleness.STARTING and not is_blocked
+        # A former primary commits its last writes if it gets the role back, and otherwise needs a
+        # full sync. The other nodes disconnect from it when one of them has taken over.
+        is_replaced = self._had_successor and not self._standings.has_successor
+        needs_sync = is_replaced and self._journal.is_stalled
+        return self._journal.staleness is not Staleness.STARTING and not needs_sync
 
     def _pause(self) -> None:
         self._paused_at = self._clock.seconds()
-        self._began_stalled = self._journal.is_stalled
+        self._had_successor = self._standings.has_successor
         self._journal.is_paused = True
         _logger.warn(
             "this node keeps its clients waiting for the engine, for up to {seconds:g} s; they move"
@@ -148,8 +150,7 @@ class OutageSessions:
         check_seconds = max(MIN_CHECK_SECONDS, len(sessions) // CHECKS_PER_SECOND)
         slowdown = min(MAX_SLOWDOWN, 2 ** int(duration / REPEAT_SECONDS))
         notice = Paused(check_seconds * slowdown)
-        for session in sessions:
-            self._replica.batches.send_notice(session, notice)
+        self._replica.batches.send_notice_now(sessions, notice)
 
     def _sessions(self) -> list[Session]:
         return [

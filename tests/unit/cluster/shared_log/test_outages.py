@@ -241,7 +241,7 @@ def test_a_pause_has_a_limit(nodes: EngineSet, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("written_at", [1.0, 8.0])
-def test_a_primary_with_an_uncommitted_write_sends_its_clients_away_and_then_lets_them_wait(
+def test_a_primary_with_an_uncommitted_write_keeps_its_watchers(
     nodes: EngineSet, written_at: float
 ) -> None:
     watcher = Page(nodes, 1)
@@ -250,15 +250,29 @@ def test_a_primary_with_an_uncommitted_write_sends_its_clients_away_and_then_let
     nodes.until(lambda: writer.outcomes)
     run_outage(nodes, written_at)
     writer.write("increment", key="news/1", by=1)
-    nodes.run(15.0 - written_at)
-    assert watcher.connections > 1
-    nodes.run(15.0)
-    connections = watcher.connections
-    nodes.run(40.0)
+    nodes.run(60.0)
+    assert watcher.core.status == "offline"
     assert not watcher.has_received("news/1")
     end_outage(nodes)
     assert watcher.has_received("news/1")
-    assert watcher.connections == connections
+    assert (watcher.core.status, watcher.connections) == ("online", 1)
+
+
+def test_a_primary_that_is_replaced_during_a_write_sends_its_clients_away(nodes: EngineSet) -> None:
+    watcher = Page(nodes, 1)
+    nodes.engine.cut.add(1)
+    watcher.write("increment", key="news/1", by=1)
+    nodes.until(lambda: watcher.connections > 1, limit=14.0)
+    assert not watcher.has_received("news/1")
+
+
+def test_a_client_that_reconnects_during_the_outage_waits(nodes: EngineSet) -> None:
+    page = Page(nodes, 2)
+    run_outage(nodes, 15.0)
+    page.cut()
+    nodes.run(45.0)
+    end_outage(nodes)
+    assert (page.core.status, page.connections) == ("online", 2)
 
 
 def test_a_node_that_finds_the_log_shortened_sends_its_clients_away(nodes: EngineSet) -> None:
