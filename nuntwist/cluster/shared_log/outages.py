@@ -30,13 +30,13 @@ MAX_PAUSE_SECONDS: Final = 300.0
 """A pause ends after this time, because a proxy may hide the ready nodes from health checks."""
 REPEAT_SECONDS: Final = 20.0
 """The notice is repeated in place of the heartbeats, so that clients send no pings."""
-CHECKS_PER_SECOND: Final = 250
-"""The first rate of health checks from all clients of this process. Other nodes could not admit
-these clients much faster."""
+SLOW_CHECKS_PER_SECOND: Final = 15
+"""The rate of health checks from all clients of this process, while they find no ready node."""
+FAST_CHECKS_PER_SECOND: Final = 250
+"""The highest rate. Other nodes could not admit these clients much faster."""
+CHECKS_PER_DEPARTURE: Final = 5
+"""Clients that leave have probably found a ready node, so the others then check more often."""
 MIN_CHECK_SECONDS: Final = 2
-MAX_SLOWDOWN: Final = 4
-"""The rate halves with each repeated notice, down to this fraction. Clients that are still here
-have found no ready node, so all nodes probably share the outage."""
 ELECTION_SECONDS: Final = 10.0
 """When the engine is back, the pause lasts up to this much longer, until writes can succeed."""
 _logger = Logger()
@@ -65,6 +65,7 @@ class OutageSessions:
         self._paused_at: float | None = None  # This stays set after the clients were sent away.
         self._had_successor = False
         self._notified_at = -math.inf
+        self._notified_count = 0
         self._was_current = False  # Whether this node was current at the last notice.
 
     def update(self) -> None:
@@ -81,7 +82,7 @@ class OutageSessions:
         elif duration >= MAX_PAUSE_SECONDS:
             self.send_away(f"the outage has lasted {MAX_PAUSE_SECONDS:g} s")
         elif self._journal.is_paused and self._is_notice_due():
-            self._notify(duration)
+            self._notify()
 
     def send_away(self, why: str) -> None:
         """End the pause, if there is one, and with it the watches, so that clients reconnect."""
@@ -127,7 +128,8 @@ class OutageSessions:
             " if another node is ready. Check the engine and the network",
             seconds=MAX_PAUSE_SECONDS,
         )
-        self._notify(duration=0.0)
+        self._notified_count = 0
+        self._notify()
 
     def _resume(self) -> None:
         self._paused_at = None
@@ -143,14 +145,23 @@ class OutageSessions:
         is_newly_cut_off = self._was_current and not self._is_current
         return is_newly_cut_off or self._clock.seconds() >= self._notified_at + REPEAT_SECONDS
 
-    def _notify(self, duration: float) -> None:
-        self._notified_at = self._clock.seconds()
-        self._was_current = self._is_current
+    def _notify(self) -> None:
         sessions = self._sessions()
-        check_seconds = max(MIN_CHECK_SECONDS, len(sessions) // CHECKS_PER_SECOND)
-        slowdown = min(MAX_SLOWDOWN, 2 ** int(duration / REPEAT_SECONDS))
-        notice = Paused(check_seconds * slowdown)
+        rate = self._check_rate(departures=self._notified_count - len(sessions))
+        self._notified_at = self._clock.seconds()
+        self._notified_count = len(sessions)
+        self._was_current = self._is_current
+        notice = Paused(max(MIN_CHECK_SECONDS, int(len(sessions) / rate)))
         self._replica.batches.send_notice_now(sessions, notice)
+
+    def _check_rate(self, departures: int) -> float:
+        """Return the checks per second, given the clients that left since the last notice."""
+        # A primary without the engine steps down before its followers are cut off.
+        has_primary = any(standing.epoch_number for standing in self._standings.values())
+        if has_primary and not self._is_current:
+            return FAST_CHECKS_PER_SECOND
+        rate = CHECKS_PER_DEPARTURE * departures / REPEAT_SECONDS
+        return min(FAST_CHECKS_PER_SECOND, max(SLOW_CHECKS_PER_SECOND, rate))
 
     def _sessions(self) -> list[Session]:
         return [

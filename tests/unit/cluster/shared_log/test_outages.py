@@ -177,13 +177,25 @@ def test_a_client_moves_to_a_node_that_still_has_the_engine(
     nodes.until(lambda: page.place == 3 and page.is_online(), limit=25.0)
 
 
-def test_the_checks_of_a_crowd_have_a_limited_rate_which_falls(
-    nodes: EngineSet, monkeypatch: pytest.MonkeyPatch
+@pytest.fixture
+def crowd(nodes: EngineSet, monkeypatch: pytest.MonkeyPatch) -> list[Page]:
+    """Return clients of node 2, of which one checks every four seconds at first."""
+    monkeypatch.setattr(outages, "SLOW_CHECKS_PER_SECOND", 0.25)
+    return [Page(nodes, 2, 3) for _ in range(40)]
+
+
+def test_a_crowd_sends_few_health_checks(nodes: EngineSet, crowd: list[Page]) -> None:
+    run_outage(nodes, 60.0)
+    assert 3 < sum(page.checks for page in crowd) < 30
+
+
+@pytest.mark.parametrize(("cut", "seconds"), [({2}, 26.0), ({1, 2}, 110.0)])
+def test_a_crowd_checks_more_often_when_another_node_works(
+    nodes: EngineSet, crowd: list[Page], cut: set[int], seconds: float
 ) -> None:
-    monkeypatch.setattr(outages, "CHECKS_PER_SECOND", 1)
-    pages = [Page(nodes, 2, 3) for _ in range(30)]
-    run_outage(nodes, 90.0)
-    assert 20 < sum(page.checks for page in pages) < 70
+    nodes.engine.cut |= cut
+    crowd[0].write("increment", key="n", by=1)
+    nodes.until(lambda: all(page.place == 3 for page in crowd), limit=seconds)
 
 
 def test_watches_continue_if_the_engine_returns_full(nodes: EngineSet) -> None:
