@@ -257,6 +257,7 @@ class SignedInPage:
             self._since = {"since": result["position"]}
         self._failures = 0
         self._moves = 0
+        self._quiet_until = 0.0
         self._crowd.online.add(self)
 
     async def _log_in(self) -> None:
@@ -318,9 +319,13 @@ class SignedInPage:
         self._expires_at = asked_at + grant["expires_in"]
         return ""
 
+    def _reuses_token(self) -> bool:
+        """Whether the page is paused, and so renews its token only shortly before it expires."""
+        return self._looking is not None and self._time_left() > REUSE
+
     async def _renew(self) -> None:
         delay = FIRST_RENEWAL_RETRY
-        while await asyncio.shield(self._start_fetching()):
+        while self._reuses_token() or await asyncio.shield(self._start_fetching()):
             limit = max(FIRST_RENEWAL_RETRY / 2, self._time_left() / 4)
             await asyncio.sleep(uniform(0.5, 1) * min(delay, limit))
             delay *= 2

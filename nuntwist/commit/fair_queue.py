@@ -54,6 +54,10 @@ class FairQueue:
             self._list(account)
         account.tasks.append((task, now))
 
+    def accounts_at(self, address: RecentCpuTime) -> int:
+        """Return how many accounts of an address have a task that may run."""
+        return len(self._accounts.get(address, ()))
+
     def take(
         self, must_pause: Callable[[CpuAccount], bool]
     ) -> tuple[CpuAccount, Task, float] | None:

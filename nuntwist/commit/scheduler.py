@@ -51,6 +51,7 @@ from nuntwist.commit.fair_queue import FairQueue
 from nuntwist.sessions.cpu_usage import (
     HALF_LIFE,
     HANDSHAKES,
+    NEWCOMERS,
     NOT_LOGGED_IN,
     CpuAccount,
     CpuAccounts,
@@ -230,6 +231,11 @@ class Scheduler:
     def waiting_addresses(self) -> int:
         """The number of IP addresses in the longer of the queues for visitors and handshakes."""
         return max(len(self._visitors.addresses), len(self._handshakes.addresses))
+
+    @property
+    def waiting_newcomers(self) -> int:
+        """The number of IP addresses whose request for a first token waits to be parsed."""
+        return self._handshakes.accounts_at(self.accounts.of(NEWCOMERS).address)
 
     @property
     def _keeps_visitors_waiting(self) -> bool:

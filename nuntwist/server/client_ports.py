@@ -107,7 +107,13 @@ class ClientPorts:
             accounts_proxy(config, reactor, pipeline.scheduler, node.provider_keys),
         )
         self._http = HttpSite(
-            self._router, policy, clock, config.max_body, pipeline, self._router.route_limit
+            self._router,
+            policy,
+            clock,
+            config.max_body,
+            pipeline,
+            self._router.route_limit,
+            self._router.early_refusal,
         )
         # The HTTP port also accepts WebSocket upgrades.
         self._http.frames = self._websocket

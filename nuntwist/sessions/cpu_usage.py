@@ -25,7 +25,8 @@ connection. At this number, the half with the least usage is forgotten."""
 NOT_LOGGED_IN: Final = "not logged in"
 """The pseudo-user whose account all callers from an address share until they have logged in."""
 HANDSHAKES: Final = "handshakes"
-"""The pseudo-user whose account is charged for the TLS and WebSocket handshakes of an address."""
+"""The pseudo-user whose account is charged for the TLS and WebSocket handshakes of an address,
+and for its renewals of tokens."""
 NEWCOMERS: Final = "pages that ask for their first token"
 """A pseudo-address, whose users are the addresses of those pages. Each page has used no time yet,
 so on its own it would overtake all clients that the node has admitted."""

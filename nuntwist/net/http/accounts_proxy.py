@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import math
 import string
+from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
 from urllib.parse import quote_from_bytes, urlsplit
@@ -36,7 +37,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.access.tokens.openid import ProviderKeys
 from nuntwist.base.clock import IClock
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
-from nuntwist.commit.scheduler import SHORT_QUEUE, Scheduler
+from nuntwist.commit.scheduler import MANY_ADDRESSES, SHORT_QUEUE, Scheduler
 from nuntwist.config import NodeConfig
 from nuntwist.net.fast_reactor import postponed_reads
 from nuntwist.net.http.app_routes import public_host, public_scheme
@@ -63,6 +64,8 @@ BACKLOG_SECONDS: Final = 0.5
 """The node is behind if it has had unread input for this long without a break."""
 PAUSE_SECONDS: Final = 0.25
 """The time between two newcomers while the node is behind."""
+QUEUE_SECONDS: Final = 5.0
+"""A lasting queue of newcomers is kept this short. Longer waits are for bursts."""
 RETRY_SPACING_SECONDS: Final = 0.05
 """Refused newcomers are told to come back this far apart. A refusal costs a good part of an
 admission, so early retries of a large crowd would leave no time for anything else."""
@@ -81,6 +84,11 @@ _REQUEST_HEADERS: Final = (
 )
 """The only headers of a client that are forwarded. The server reduces them further."""
 _SET_BY_NODE: Final = (b"Date", b"Server")
+_UNAVAILABLE: Final = "Accounts are unavailable. Try again in a few seconds."
+_EARLY_REFUSAL: Final = (
+    b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Type: application/json\r\n"
+    b"Retry-After: %d\r\nContent-Length: %d\r\n\r\n%b"
+)
 _Response = tuple[IResponse, bytes]
 
 
@@ -94,12 +102,32 @@ class _NewcomerLimiter(FairLimiter):
         self._is_behind = is_behind
         self._is_pausing = False
         self._last_retry_at = -math.inf
+        self._long_since = math.inf
+        self._admitted_at: deque[float] = deque(maxlen=MAX_WAITING)
+
+    def note_admission(self) -> None:
+        """Record that a request was forwarded."""
+        self._admitted_at.append(self._clock.seconds())
+
+    def is_too_long(self, unparsed: int) -> bool:
+        """Whether a newcomer would wait for over ``QUEUE_SECONDS``, and not just after a burst.
+
+        :param unparsed: the number of addresses whose requests have yet to reach this queue.
+        """
+        now = self._clock.seconds()
+        while self._admitted_at and self._admitted_at[0] < now - QUEUE_SECONDS:
+            self._admitted_at.popleft()
+        # Addresses take turns, so their number decides how long a new one waits.
+        if self.waiting_addresses + unparsed <= max(MANY_ADDRESSES, len(self._admitted_at)):
+            self._long_since = math.inf
+            return False
+        self._long_since = min(self._long_since, now)
+        return now < self._last_retry_at or now >= self._long_since + QUEUE_SECONDS
 
     def book_retry(self) -> float:
         """Return in how many seconds a refused newcomer should ask again."""
         now = self._clock.seconds()
-        spacing = PAUSE_SECONDS if self._is_pausing else RETRY_SPACING_SECONDS
-        retry_at = max(now, self._last_retry_at) + spacing
+        retry_at = max(now, self._last_retry_at) + RETRY_SPACING_SECONDS
         self._last_retry_at = min(retry_at, now + MAX_RETRY_SECONDS)
         return self._last_retry_at - now
 
@@ -150,6 +178,18 @@ class AccountsProxy:
         finished.addErrback(lambda _: forwarded.cancel())
         return NOT_DONE_YET
 
+    def early_refusal(self, unparsed: int) -> bytes | None:
+        """Return the whole response for a newcomer if the queue is too long, and otherwise None.
+        It is sent without parsing the request, so that a crowd can be refused cheaply.
+
+        :param unparsed: the number of addresses whose requests for a first token are not parsed.
+        """
+        if not self._newcomers.is_too_long(unparsed):
+            return None
+        seconds = self._newcomers.book_retry()
+        body = _error_body(seconds)
+        return _EARLY_REFUSAL % (max(2, seconds), len(body), body)
+
     def _is_behind(self) -> bool:
         # Addresses are counted instead of requests, so that a few cannot slow down the newcomers.
         return max(self._count_waiting(), self._renewals.waiting_addresses) > SHORT_QUEUE
@@ -177,6 +217,8 @@ class AccountsProxy:
             policy.report("accounts_failed", peer, type(failure.value).__name__)
 
         def start() -> Deferred[_Response | None]:
+            if limiter is self._newcomers:
+                self._newcomers.note_admission()
             producer = _RequestBody(body) if body else None
             sent: Deferred[IResponse] = maybeDeferred(
                 agent.request, request.method, target, headers, producer
@@ -306,12 +348,15 @@ def _send(request: HttpRequest, response: IResponse, body: bytes) -> None:
 
 def _send_error(request: HttpRequest, status: int, retry_seconds: float = 0.0) -> None:
     """Refuse a request. A page adds ``retry_seconds`` to its back-off."""
-    text = b"Accounts are unavailable. Try again in a few seconds."
     if b"text/html" in (request.getHeader(b"accept") or b""):
-        refuse_for_now(request, status, text)
+        refuse_for_now(request, status, _UNAVAILABLE.encode())
     else:
-        fields: dict[str, object] = {"error": text.decode()}
-        if retry_seconds:
-            fields["retry_after_ms"] = round(1000 * retry_seconds)
         request.setHeader(b"retry-after", b"%d" % max(2, retry_seconds))
-        respond(request, status, json.encode(fields))
+        respond(request, status, _error_body(retry_seconds))
+
+
+def _error_body(retry_seconds: float) -> bytes:
+    fields: dict[str, object] = {"error": _UNAVAILABLE}
+    if retry_seconds:
+        fields["retry_after_ms"] = round(1000 * retry_seconds)
+    return json.encode(fields)

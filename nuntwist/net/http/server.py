@@ -44,7 +44,7 @@ from nuntwist.net.large_requests import NO_ROOM
 from nuntwist.net.timeouts import abort_if_abandoned, has_unread_input, is_quiet, unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.sessions.cpu_usage import NEWCOMERS, CpuAccount
+from nuntwist.sessions.cpu_usage import HANDSHAKES, NEWCOMERS, CpuAccount
 from nuntwist.sessions.session import Session
 
 _JSON_UPGRADE: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
@@ -57,7 +57,8 @@ _FIRST_TOKEN: Final = re.compile(
     rb"POST /accounts/token HTTP/1\.[01]\r\n(?:.*\n){0,30}?(?i:content-length): 0\r"
 )
 """Matches a newcomer's request for a token. That of a renewal has a body."""
-_IMPATIENT: Final = (b"POST /accounts/token ", b"HEAD /readyz ")
+_TOKEN: Final = b"POST /accounts/token "
+_IMPATIENT: Final = (_TOKEN, b"HEAD /readyz ")
 """The requests that pages give up and repeat. A node that is behind skips those whose client has
 left, or it might never reach one that is still awaited."""
 PIECE: Final = 2048
@@ -199,6 +200,8 @@ class HttpConnection(HTTPChannel):
         may_be_stale = is_idle and data.startswith(_IMPATIENT) and self._is_node_behind()
         if may_be_stale and abort_if_abandoned(self.transport):
             return
+        if is_idle and _FIRST_TOKEN.match(data) and self._refuse_newcomer(data):
+            return
         if not self._has_begun and _PROBE.fullmatch(data):
             # Health checks bypass the scheduler, because a supervisor restarts a node that responds
             # late. Only the first request of a connection may bypass it, so a flood of health
@@ -212,6 +215,14 @@ class HttpConnection(HTTPChannel):
             self.transport.pauseProducing()
         self._parse()
         self.count_input()
+
+    def _refuse_newcomer(self, data: bytes) -> bool:
+        """Refuse a request for a first token if too many wait; return whether it was refused."""
+        refusal = self.site.early_refusal(self.site.pipeline.scheduler.waiting_newcomers)
+        if refusal is not None:
+            self._policy.report("overload_refused", self._policy.peer_in(self.transport, data))
+            self._close_with(refusal)
+        return refusal is not None
 
     def _is_node_behind(self) -> bool:
         reactor = getattr(self.transport, "reactor", None)
@@ -284,6 +295,10 @@ class HttpConnection(HTTPChannel):
             address = address_of(self.client_address)
             if _FIRST_TOKEN.match(self._input):
                 self._account = scheduler.accounts.of(NEWCOMERS, address)
+            elif self._input.startswith(_TOKEN):
+                # A renewal can wait for a minute. Among the visitors' requests, those of a crowd
+                # would starve the logins that follow them.
+                self._account = scheduler.accounts.of(address, HANDSHAKES)
             else:
                 self._account = scheduler.accounts.of(address)
             self._count_for(self.client_address)
@@ -416,17 +431,20 @@ class HttpConnection(HTTPChannel):
             return
         if advice:
             self._policy.report("oversized", self.client_address, advice)
+        request = self.requests[-1] if self.requests else None
+        for_page = busy_response(self._input) if (status, text) == OVERLOADED else None
+        self._close_with(for_page or plain_response(status, text, request))
+
+    def _close_with(self, response: bytes) -> None:
         # Setting paused makes Twisted's parser stop after the current line.
         self.is_closing = True
         self.paused = True
         self._policy.forget(self)
-        request = self.requests[-1] if self.requests else None
-        for_page = busy_response(self._input) if (status, text) == OVERLOADED else None
-        self.transport.write(for_page or plain_response(status, text, request))
+        self.transport.write(response)
         # Free the input now: the connection may linger, and the memory limit no longer counts it.
         self._input = b""
-        if request is not None:
-            request.drop_input()
+        if self.requests:
+            self.requests[-1].drop_input()
         self.transport.unregisterProducer()
         self._policy.closing.close(self.transport)
 
@@ -543,6 +561,7 @@ class HttpSite(Site):
     :param body_limit: the maximum size of a request body, in bytes.
     :param pipeline: its scheduler decides when input is parsed.
     :param route_limit: returns the body limit of the route for a method and a URL, or None.
+    :param early_refusal: see ``AccountsProxy.early_refusal``.
     :ivar frames: the WebSocket factory; None if this port accepts no WebSocket connections.
     :ivar connections: the open connections, as an ordered set.
     :ivar is_stopping: whether each connection is closed after its current response.
@@ -560,6 +579,7 @@ class HttpSite(Site):
         body_limit: int,
         pipeline: Pipeline,
         route_limit: Callable[[bytes, bytes], int | None] | None = None,
+        early_refusal: Callable[[int], bytes | None] = lambda _: None,
     ) -> None:
         super().__init__(
             resource,
@@ -575,6 +595,7 @@ class HttpSite(Site):
         self.frames: Any = None
         self.pipeline = pipeline
         self.body_limit = body_limit
+        self.early_refusal = early_refusal
         self._route_limit = route_limit
         self.connections: dict[HttpConnection, None] = {}
         self.is_stopping = False

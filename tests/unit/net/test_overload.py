@@ -191,3 +191,14 @@ def test_only_a_node_that_is_behind_skips_the_request_of_a_closed_connection(
     protocol.dataReceived(line + b" HTTP/1.1\r\n\r\n")
     rush.clock.advance(1.0)
     assert bool(transport.value()) == (not postponed)
+
+
+def test_the_renewals_of_a_crowd_do_not_starve_a_client_that_was_active() -> None:
+    rush = Rush()
+    rush.scheduler.charge(rush.scheduler.accounts.of("10.0.0.1"), MS)
+    rush.node.site.resource._accounts = Mock(render=lambda *_: rush.clock.spend(2 * MS) or b"")
+    for number in range(200):
+        rush.connect(address(number), data=FIRST_TOKEN.replace(b": 0", b": 7") + b"token=t")
+    _, rest = rush.connect("10.0.0.1", data=b"GET /v1/db/d/keys/a HTTP/1.1\r\n\r\n")
+    run(rush.clock, 50 * MS, [])
+    assert rest.value()

@@ -31,7 +31,9 @@ class Site:
         keys = mock.Mock(is_accounts_token=lambda text: text == b"valid")
         accounts = proxy.AccountsProxy(self, node.clock, keys, lambda: self.clients_waiting)
         root = HttpResource(pipeline, accounts=accounts)
-        self.http = HttpSite(root, node.policy, node.clock, 1 << 20, pipeline, root.route_limit)
+        self.http = HttpSite(
+            root, node.policy, node.clock, 1 << 20, pipeline, root.route_limit, root.early_refusal
+        )
         self.upstream: list[Connection] = []
 
     def connect(self, factory: Any) -> Deferred[Any]:
@@ -47,8 +49,9 @@ class Site:
         """Ask for a token from the address with this number, and present an earlier token."""
         self.node.policy.trusted = TrustedProxies([SENDER])
         body = token and f"token={token}"
-        client = self.post(f"X-Forwarded-For: 10.0.0.{number}\r\nContent-Length: {len(body)}")
-        client.deliver(body.encode())
+        headers = f"X-Forwarded-For: 10.0.0.{number}\r\nContent-Length: {len(body)}"
+        client = Connection(self.node, self.http)
+        client.deliver(f"POST /accounts/token HTTP/1.1\r\n{headers}\r\n\r\n{body}".encode())
         return client
 
     def respond(self, data: bytes) -> None:
@@ -275,10 +278,30 @@ def test_the_renewals_of_a_crowd_slow_down_newcomers_but_a_flood_does_not(
 def test_the_excess_is_refused_before_pages_give_up_and_its_retries_are_spread(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(proxy, "MAX_RETRY_SECONDS", 3)
+    monkeypatch.setattr(proxy, "MAX_RETRY_SECONDS", 2)
     excess = [site.ask(number) for number in range(100)][proxy.TOKEN_CONNECTIONS :]
     site.node.clock.advance(19)
     bodies = [json.loads(client.taken().partition(b"\r\n\r\n")[2]) for client in excess]
     delays = [body["retry_after_ms"] for body in bodies]
     assert delays[:3] == [50, 100, 150]
-    assert max(delays) == 3000
+    assert max(delays) == 2000
+
+
+@pytest.mark.parametrize(("addresses", "is_refused"), [(1, False), (30, False), (100, True)])
+def test_a_lasting_crowd_is_refused_at_once_but_not_a_burst_or_because_of_a_flood(
+    site: Site, addresses: int, is_refused: bool
+) -> None:
+    burst = [site.ask(number % addresses) for number in range(100)]
+    site.node.clock.advance(proxy.QUEUE_SECONDS)
+    assert not any(client.taken() for client in burst)
+    assert site.ask(200).taken().endswith(b'"retry_after_ms":50}') == is_refused
+    assert not site.ask(201, "valid").taken()
+
+
+def test_a_long_queue_that_moves_fast_refuses_nobody(site: Site) -> None:
+    for number in range(250):
+        client = site.ask(number)
+        assert not client.taken()
+        if number >= 90:
+            site.respond(OK)
+            site.node.clock.advance(0.05)
