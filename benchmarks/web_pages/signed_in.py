@@ -28,6 +28,8 @@ ROOM_SIZE = 20
 REPORT_SECONDS = 10
 WRITE_GAP = 0.5
 WRITE_TIMEOUT = 35
+RENEWAL_SECONDS = 60
+"""Drops count for this long after an outage, because the overdue renewals may fail then."""
 RECOVERY_SECONDS = 240
 """How long the pages get to receive a change after an outage."""
 _AUTHORIZATION = "Authorization: Basic " + base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode()
@@ -129,6 +131,7 @@ class _CrowdRun:
         written_at = monotonic()
         yield _row("resumed", "From the end of the outage to a write", "s", written_at - back_at)
         await _wait(RECOVERY_SECONDS, lambda: all(page.changed_at < math.inf for page in online))
+        await asyncio.sleep(written_at + RENEWAL_SECONDS - monotonic())
         kept = sum(page.drops == before for page, before in drops.items())
         yield _row("kept", "Stayed connected to the secondary", "%", 100 * kept / len(drops))
         for name, pages in (("secondary", list(drops)), ("instances", online)):
