@@ -58,7 +58,7 @@ _FIRST_TOKEN: Final = re.compile(
 )
 """Matches a newcomer's request for a token. That of a renewal has a body."""
 _TOKEN: Final = b"POST /accounts/token "
-_IMPATIENT: Final = (_TOKEN, b"HEAD /readyz ")
+_IMPATIENT: Final = (_TOKEN, b"HEAD /readyz ", b"HEAD /healthz ")
 """The requests that pages give up and repeat. A node that is behind skips those whose client has
 left, or it might never reach one that is still awaited."""
 PIECE: Final = 2048
