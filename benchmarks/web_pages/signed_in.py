@@ -135,7 +135,9 @@ class _CrowdRun:
         kept = sum(page.drops == before for page, before in drops.items())
         yield _row("kept", "Stayed connected to the secondary", "%", 100 * kept / len(drops))
         for name, pages in (("secondary", list(drops)), ("instances", online)):
-            delays = [min(RECOVERY_SECONDS, page.changed_at - written_at) for page in pages]
+            # A change can reach a page before the back end gets its response.
+            delays = [max(0.0, page.changed_at - written_at) for page in pages]
+            delays = [min(RECOVERY_SECONDS, delay) for delay in delays]
             for percent in (90, 100):
                 title = f"From that write to {percent} % of the pages of the {name}"
                 yield _row(f"{name}-{percent}", title, "s", percentile(delays, percent / 100))
