@@ -319,13 +319,16 @@ class SignedInPage:
         self._expires_at = asked_at + grant["expires_in"]
         return ""
 
-    def _reuses_token(self) -> bool:
-        """Whether the page is paused, and so renews its token only shortly before it expires."""
-        return self._looking is not None and self._time_left() > REUSE
+    async def _try_renewal(self) -> bool:
+        """Return whether the page has got a new token. A paused page asks only near the expiry."""
+        if self._looking is not None and self._time_left() > REUSE:
+            return False
+        failure = await asyncio.shield(self._start_fetching())
+        return not failure
 
     async def _renew(self) -> None:
         delay = FIRST_RENEWAL_RETRY
-        while self._reuses_token() or await asyncio.shield(self._start_fetching()):
+        while not await self._try_renewal():
             limit = max(FIRST_RENEWAL_RETRY / 2, self._time_left() / 4)
             await asyncio.sleep(uniform(0.5, 1) * min(delay, limit))
             delay *= 2
