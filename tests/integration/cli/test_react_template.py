@@ -98,7 +98,8 @@ def test_the_template_with_accounts_runs_on_vite(browser: Any, tmp_path: Path) -
                     expect(offline.get_by_text("Signed in as ann@example.com.")).to_be_visible()
                     expect(offline.get_by_role("status")).to_contain_text("sign-in service")
             with ann.context.new_page() as limited:
-                limited.route("**/accounts/token", lambda route: route.fulfill(status=429))
+                refusal = {"status": 429, "json": {"error": "There are too many requests."}}
+                limited.route("**/accounts/token", lambda route: route.fulfill(**refusal))
                 limited.goto(vite)
                 expect(limited.get_by_role("status")).to_contain_text("Too many visitors")
                 limited.unroute("**/accounts/token")
