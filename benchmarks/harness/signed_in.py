@@ -34,7 +34,7 @@ from benchmarks.harness.wire import frame
 # With http://localhost, the accounts server would turn its limits off.
 SITE = "notes.localhost"
 
-# These values are those of accounts.js and health.js in nuntwist/web. Times are in seconds.
+# These values are those of accounts.js, tokens.js and health.js in nuntwist/web, in seconds.
 TOKEN_TIMEOUT = 20.0
 RECONNECT_WAIT = 2.0
 LAST_TIMEOUT_RETRY = 60.0

@@ -1,6 +1,6 @@
 """Calls the application's ``get_token``: before a connection, and to renew a signed token.
 
-The JavaScript client has the same timing, in nuntwist/web/connection.js.
+The JavaScript client has the same timing, in nuntwist/web/tokens.js.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 import { failure, isTemporary, NuntwistError, safely } from "./errors.js";
 import { BalancerWatchdog, fetchHead, OutageWatchdog, SLOW_OPEN_MS, Watchdog } from "./health.js";
+import { TokenSource } from "./tokens.js";
 import { kindOf } from "./users.js";
 import { decode, encode, publicName, random } from "./values.js";
 
@@ -54,14 +55,6 @@ const MISSING_MS = 5_000;
  * with each failed WebSocket up to LAST_PROBING_MS. */
 const FIRST_PROBING_MS = 1000;
 const LAST_PROBING_MS = 70_000;
-/** The timeout of `getToken`. */
-const TOKEN_MS = 35_000;
-/** A token that no login has used serves further connection attempts for this time. */
-const KEEP_TOKEN_MS = 10_000;
-/** The back-off of a renewal starts at FIRST_RENEWAL_MS, and doubles. Near the expiry it shrinks to
- * a quarter of the remaining time, but not below MIN_RENEWAL_MS. */
-const FIRST_RENEWAL_MS = 4_000;
-const MIN_RENEWAL_MS = 2_000;
 /** The close code with which a full or overloaded node refuses a WebSocket. */
 const TRY_AGAIN_LATER = 4013;
 
@@ -95,18 +88,11 @@ export class Connection {
   #settings;
   #events;
   #users;
+  #tokens;
   /** Whether a login is in flight. Writes wait for it, because it may return another user. */
   #isLoggingIn = false;
-  /** The token that the application has supplied for this socket. Even if that is an anonymous one,
-   * it is independent of the anonymous user that the browser stores. @type {Token} */
-  #given;
-  /** When `getToken` has returned that token; undefined once a login has used it.
-   * @type {number | undefined} */
-  #fetchedAt;
   /** Whether `getToken` has failed in the last attempt to connect. */
   #lacksToken = false;
-  /** The timeout of `getToken`, or the back-off of a renewal. @type {any} */
-  #tokenTimer;
   /** The token of the login on this socket: undefined before the login, and empty unless it is a
    * visitor's. Any other token is a secret that a route does not need.
    * @type {string | undefined} */
@@ -161,7 +147,9 @@ export class Connection {
   constructor(settings, users, assumed, events) {
     if (assumed) this.assume(assumed);
     this.#settings = settings;
-    this.#given = settings.token;
+    this.#tokens = new TokenSource(settings, this.#listening.signal, (ms) =>
+      this.#balancer?.queuedFor(ms),
+    );
     this.secret = this.random();
     this.id = publicName(this.secret);
     this.#users = users;
@@ -172,7 +160,7 @@ export class Connection {
     }
     // If two tabs each stored a new anonymous user, the tab that was overwritten logs in again.
     this.on("storage", () => {
-      const isAnonymous = this.isReady && !this.#given && this.user?.startsWith("anon:");
+      const isAnonymous = this.isReady && !this.#tokens.given && this.user?.startsWith("anon:");
       if (isAnonymous && users.readToken() !== users.ownToken) this.reconnect();
     });
     // When the network comes back, restart a connection attempt that is in progress. It began on
@@ -358,15 +346,14 @@ export class Connection {
     const longest = this.#lacksToken ? LAST_RETRY_MS : LAST_PROBING_MS;
     const duration = last ? Math.min(longest, 2 * last.duration) : FIRST_PROBING_MS;
     this.#unreachable.set(address, { since: performance.now(), duration });
-    const hasToken = Math.abs(Date.now() - (this.#fetchedAt ?? -Infinity)) < KEEP_TOKEN_MS;
-    if (hasToken || !this.#settings.getToken) this.#dial(address);
+    if (this.#tokens.isFresh) this.#dial(address);
     else this.#awaitToken(address);
   }
 
   /** Open a WebSocket when `getToken` returns. If it is slow or fails, an HTTP probe finds out
    * whether the node is down too. @param {string} address */
   async #awaitToken(address) {
-    const fetching = this.#fetchToken();
+    const fetching = this.#tokens.fetch();
     this.#preparing = fetching;
     const isCurrent = () => fetching === this.#preparing;
     // A service worker would serve the client's script from its cache, so use another path.
@@ -375,22 +362,21 @@ export class Connection {
     // An offline page must not wait for a `getToken` that keeps retrying.
     const patience = globalThis.navigator?.onLine === false ? 0 : SLOW_OPEN_MS;
     this.#slowOpen = setTimeout(async () => {
-      if (this.#mayQueue && patience) return;
+      if (this.#tokens.mayQueue && patience) return;
       if ((await isDown()) && isCurrent()) this.#events.onStatus("offline", "unreachable");
     }, patience);
     try {
       const token = await fetching;
       if (!isCurrent()) return;
       clearTimeout(this.#slowOpen);
-      this.#given = token;
-      this.#fetchedAt = Date.now();
+      this.#tokens.keep(token);
       this.#lacksToken = false;
       this.#dial(address);
     } catch (/** @type {any} */ error) {
-      const backOff = this.#mayQueue && error.backOff;
+      const backOff = this.#tokens.mayQueue && error.backOff;
       const isUnreachable = !backOff && (await isDown());
       if (!isCurrent()) return;
-      this.#fetchedAt = undefined;
+      this.#tokens.markStale();
       this.#lacksToken = true;
       if (!isUnreachable) this.#unreachable.delete(address);
       if (backOff) this.reconnect(backOff.ms, backOff.problem);
@@ -398,49 +384,23 @@ export class Connection {
     }
   }
 
-  /** Whether `getToken` is that of `Accounts`. Its request may wait in the queue of a busy node,
-   * to which probes would add. */
-  get #mayQueue() {
-    return "mayQueue" in Object(this.#settings.getToken);
-  }
-
-  /** Call `getToken`, with a timeout. @returns {Promise<Token>} */
-  #fetchToken() {
-    const { getToken } = this.#settings;
-    const began = performance.now();
-    return new Promise((resolve, reject) => {
-      clearTimeout(this.#tokenTimer);
-      this.#tokenTimer = setTimeout(() => reject(new Error("getToken has timed out")), TOKEN_MS);
-      // The function may use the database, so `connect` must return first.
-      Promise.resolve()
-        .then(() => (this.ended ? undefined : getToken?.()))
-        .then((token) => {
-          if (this.#mayQueue) this.#balancer?.queuedFor(performance.now() - began);
-          resolve(token);
-        }, reject);
-    });
-  }
-
   /** Log in with a new token, and repeat that after a failure. The old token's expiry ends the
    * connection, and so the attempts.
    * @param {number} expires when the old token expires, as `Date.now()` counts
-   * @param {number} [backOff] in milliseconds */
-  async #renew(expires, backOff = FIRST_RENEWAL_MS) {
+   * @param {number} [retries] how often this renewal was repeated already */
+  async #renew(expires, retries = 0) {
     const { socket } = this;
     try {
-      const token = await this.#fetchToken();
+      const token = await this.#tokens.fetch();
       // Many providers return their cached token until shortly before it expires.
-      if (token !== this.#given) return await this.#sendToken(socket, token);
+      if (token !== this.#tokens.given) return await this.#sendToken(socket, token);
     } catch {
       // The old token is still valid. If it expires, the reconnect reports the error.
     } finally {
       this.#events.onRenewal();
     }
     if (socket !== this.socket) return;
-    const most = Math.min(backOff, Math.max(MIN_RENEWAL_MS, (expires - Date.now()) / 4));
-    const delay = (most * (1 + Math.random())) / 2;
-    clearTimeout(this.#tokenTimer);
-    this.#tokenTimer = setTimeout(() => this.#renew(expires, 2 * backOff), delay);
+    this.#tokens.retryRenewal(() => this.#renew(expires, retries + 1), expires, retries);
   }
 
   /** Open a WebSocket. @param {string} address */
@@ -539,7 +499,7 @@ export class Connection {
    * node would keep the page's ephemeral keys. */
   #freeze() {
     this.#isFrozen = true;
-    this.#fetchedAt = undefined;
+    this.#tokens.markStale();
     this.#disconnect(1000);
     this.#events.onStatus("offline");
   }
@@ -605,7 +565,7 @@ export class Connection {
     // Prefer the latest anonymous token: the node reissues it when the database token changes.
     const reissued = given && !getToken && this.login?.token;
     const token = reissued || given || this.#users.readToken();
-    this.#fetchedAt = undefined;
+    this.#tokens.markStale();
     this.#isLoggingIn = true;
     try {
       const params = { database, token, user, session: this.secret, client: "pause" };
@@ -628,7 +588,7 @@ export class Connection {
       if (this.user !== undefined && login.user !== this.user) return this.#events.onOtherUser();
       this.user = login.user;
       this.login = response;
-      this.#given = given;
+      this.#tokens.given = given;
       this.retryToken = response.retry_token;
       this.#retryTokenAt = Date.now();
       this.#token = (response.roles && (response.token ?? token)) ?? "";
@@ -643,7 +603,7 @@ export class Connection {
   async #login(socket) {
     this.#resetIdleTimer();
     try {
-      await this.#sendToken(socket, this.#given);
+      await this.#sendToken(socket, this.#tokens.given);
     } catch (/** @type {any} */ error) {
       if (socket === this.socket) this.#failLogin(error);
       return;
@@ -746,7 +706,7 @@ export class Connection {
     this.#outage?.stop();
     this.#outage = undefined;
     this.#hasCaughtUp = false;
-    clearTimeout(this.#tokenTimer);
+    this.#tokens.cancel();
     clearTimeout(this.#slowOpen);
     clearTimeout(this.#silence);
     clearTimeout(this.#retry);
