@@ -155,7 +155,7 @@ class Logins:
             name = session.identity.idempotency_name(session.identity.name)
             saved = None if name is None else self.idempotency.find(database, name)
             if given.can_pause and session.identity.login_index is None:
-                self._pause_if_cut_off(session, database)
+                self._pause_newcomer(session, database)
             session.identity.note_login(self.journal.visible, given.can_pause)
             return LoggedIn(
                 resumed=saved is not None,
@@ -195,10 +195,11 @@ class Logins:
         names = (user, token) if user else (token, b"")
         return self.use_db(session, given.database, *names).addCallback(logged_in)
 
-    def _pause_if_cut_off(self, session: Session, database: StoredDatabase) -> None:
+    def _pause_newcomer(self, session: Session, database: StoredDatabase) -> None:
         """Tell a new client to wait for the end of an outage. Otherwise its watches would be
         refused, and a crowd would keep reconnecting."""
-        if self.journal.is_paused and self.journal.staleness is Staleness.CUT_OFF:
+        refuses_watches = self.journal.is_stalled or self.journal.staleness is Staleness.CUT_OFF
+        if self.journal.is_paused and refuses_watches:
             check_seconds = 1 + len(database.selected) // NEWCOMER_CHECKS_PER_SECOND
             self.batches.send_notice(session, Paused(check_seconds))
 

@@ -70,6 +70,11 @@ class Batches:
         self._operations = operations
         self.error_listeners: list[Callable[[Session, Call, Error], None]] = []
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether held output waits for commits that have stopped."""
+        return self._journal.is_stalled
+
     # -- adding output -----------------------------------------------------------------------
 
     def respond(self, session: Session, call: Call, result: Any) -> None:
@@ -96,7 +101,10 @@ class Batches:
         kind: OutputKind = "response"
         is_ahead = journal.visible < journal.index and journal.waits_for_commit
         if is_ahead and not self._operations[call.operation].writes:
-            kind = "watch" if call.operation in ("watch_json", "watch_call") else "read"
+            is_watch = call.operation in ("watch_json", "watch_call")
+            # A refused watch has left no subscription behind, so it need not end the others.
+            is_refused = journal.is_paused and isinstance(result, Error)
+            kind = "watch" if is_watch and not is_refused else "read"
         if self._delivery.add_responses(session, kind, data, 1, len(data)):
             self._scheduler.open_turn()
 

@@ -388,7 +388,11 @@ class Access:
         if signed.warn_at is not None and signed.warn_at <= now:
             signed.warn_at = None
             left = math.ceil(signed.expires - now)
-            self._batches.send_notice(session, TokenExpiring(left))
+            if session.identity.can_pause and session.output.held:
+                # The held output may wait for the end of an outage, and so outlast the token.
+                self._batches.send_notice_now((session,), TokenExpiring(left))
+            else:
+                self._batches.send_notice(session, TokenExpiring(left))
         self._wait(session, database, signed)
 
     def _expire(self, session: Session, database: StoredDatabase) -> None:
@@ -400,6 +404,9 @@ class Access:
         session.identity.drop_token(database)
         if session.identity.database is database:
             self._connections.deselect(session)
+        if session.identity.can_pause and session.output.held and self._batches.is_stalled:
+            # The notice would wait behind a commit that may never come.
+            session.abort("token expired")
 
 
 def _is_signed_out(

@@ -49,7 +49,7 @@ from nuntwist.cluster.shared_log.entries import (
 )
 from nuntwist.cluster.shared_log.follower import POLL_SECONDS, Follower
 from nuntwist.cluster.shared_log.losses import LOST, Losses
-from nuntwist.cluster.shared_log.outages import OutageSessions
+from nuntwist.cluster.shared_log.outages import PAUSE_AFTER_SECONDS, OutageSessions
 from nuntwist.cluster.shared_log.partitions import SILENT_TIMEOUTS, Heartbeats, Takeover
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
 from nuntwist.cluster.shared_log.standings import Standing, Standings
@@ -388,7 +388,9 @@ class SharedLogMember:
         self._takeover.wait_again()
         newest = self.follower.newest
         former = self.standings.get(newest.claimant.process) if newest else None
-        if former is not None and former.may_lead and not former.epoch_number:
+        # Occasional failures must not renew the head start, or no node would ever take over.
+        is_outage = self._clock.seconds() >= self.engine_health.responded_at + PAUSE_AFTER_SECONDS
+        if is_outage and former is not None and former.may_lead and not former.epoch_number:
             self._not_before = self._clock.seconds() + HEAD_START_SECONDS
         # If this process was suspended during the call, the call may have timed out although NATS
         # or PostgreSQL responded. Ignore one such failure, and let the next call show whether there

@@ -19,6 +19,7 @@ from nuntwist.cluster.shared_log import outages
 from nuntwist.testing import PASSWORD, USER
 from nuntwist.testing.clock import Process
 from tests.simulation.clients.host import PlainHost, url_of
+from tests.support.memory_nodes.signed_tokens import SECRET, signed
 from tests.support.memory_sets.engine_set import EngineSet
 
 RULES = """
@@ -90,6 +91,15 @@ def ask(nodes: EngineSet, command: str) -> str:
 def run_outage(nodes: EngineSet, seconds: float) -> None:
     nodes.engine.is_away = True
     nodes.run(seconds)
+
+
+def stall_primary(nodes: EngineSet, written_at: float = 0.2) -> None:
+    """Begin an outage, in which the primary cannot commit a write of ``news/1``."""
+    writer = Page(nodes, 2)
+    writer.write("increment", key="n", by=1)
+    nodes.until(lambda: writer.outcomes)
+    run_outage(nodes, written_at)
+    writer.write("increment", key="news/1", by=1)
 
 
 def end_outage(nodes: EngineSet) -> None:
@@ -257,17 +267,63 @@ def test_a_primary_with_an_uncommitted_write_keeps_its_watchers(
     nodes: EngineSet, written_at: float
 ) -> None:
     watcher = Page(nodes, 1)
-    writer = Page(nodes, 2)
-    writer.write("increment", key="n", by=1)
-    nodes.until(lambda: writer.outcomes)
-    run_outage(nodes, written_at)
-    writer.write("increment", key="news/1", by=1)
+    stall_primary(nodes, written_at)
     nodes.run(60.0)
     assert watcher.core.status == "offline"
     assert not watcher.has_received("news/1")
     end_outage(nodes)
     assert watcher.has_received("news/1")
     assert (watcher.core.status, watcher.connections) == ("online", 1)
+
+
+@pytest.mark.parametrize("place", [1, 2])
+def test_a_paused_session_renews_its_token_or_ends_with_it(nodes: EngineSet, place: int) -> None:
+    def get_token() -> str:
+        return signed(exp=int(nodes.nodes[1].wall()) + 40, permissions="rwix *")
+
+    ask(nodes, f"set-signing-keys keep {SECRET}")
+    nodes.run(1.0)
+    renewing = Page(nodes, place, token=None, get_token=get_token)
+    expiring = Page(nodes, place, token=get_token())
+    stall_primary(nodes)
+    nodes.run(45.0)
+    assert expiring.connections > 1
+    end_outage(nodes)
+    assert renewing.connections == 1
+    assert renewing.has_received("news/1")
+    assert not expiring.has_received("news/1")
+
+
+def test_a_new_watch_at_a_stalled_primary_waits_and_ends_no_other(nodes: EngineSet) -> None:
+    page = Page(nodes, 1)
+    stall_primary(nodes)
+    nodes.run(5.0)
+    watch = Watch("sport/*")
+    page.core.subscribe(watch)
+    nodes.run(20.0)
+    end_outage(nodes)
+    assert watch.is_live
+    assert page.connections == 1
+
+
+def test_a_client_that_reconnects_to_a_stalled_primary_waits(nodes: EngineSet) -> None:
+    page = Page(nodes, 1)
+    stall_primary(nodes)
+    nodes.run(4.0)
+    page.cut()
+    nodes.run(20.0)
+    end_outage(nodes)
+    assert (page.core.status, page.connections) == ("online", 2)
+
+
+def test_occasional_failures_do_not_renew_the_head_start_of_a_primary(nodes: EngineSet) -> None:
+    nodes.engine.cut.add(1)
+    run_outage(nodes, 15.0)
+    for _ in range(4):
+        nodes.engine.is_away = False
+        nodes.run(3.4)
+        run_outage(nodes, 0.6)
+    assert nodes.primaries()
 
 
 def test_a_primary_that_is_replaced_during_a_write_sends_its_clients_away(nodes: EngineSet) -> None:
