@@ -114,6 +114,7 @@ class ClientPorts:
             pipeline,
             self._router.route_limit,
             self._router.early_refusal,
+            self.monitoring.health_response,
         )
         # The HTTP port also accepts WebSocket upgrades.
         self._http.frames = self._websocket

@@ -395,7 +395,15 @@ class MemoryNode:
             routes=self.node.routes,
             transfers=self.node.files,
         )
-        self.site = HttpSite(resource, self.policy, clock, 8 << 20, pipeline, resource.route_limit)
+        self.site = HttpSite(
+            resource,
+            self.policy,
+            clock,
+            8 << 20,
+            pipeline,
+            resource.route_limit,
+            health_response=self.monitoring.health_response,
+        )
         self.site.frames = self.frames
 
     def settle(self) -> None:

@@ -86,7 +86,7 @@ _REQUEST_HEADERS: Final = (
 _SET_BY_NODE: Final = (b"Date", b"Server")
 _UNAVAILABLE: Final = "Accounts are unavailable. Try again in a few seconds."
 _EARLY_REFUSAL: Final = (
-    b"HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Type: application/json\r\n"
+    b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\n"
     b"Retry-After: %d\r\nContent-Length: %d\r\n\r\n%b"
 )
 _Response = tuple[IResponse, bytes]

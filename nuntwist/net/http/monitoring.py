@@ -33,6 +33,7 @@ from prometheus_client.core import (
     Metric,
 )
 from twisted.internet.defer import Deferred
+from twisted.web.http import RESPONSES
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 
@@ -43,7 +44,7 @@ from nuntwist.base.log_entry import stamp_milliseconds
 from nuntwist.base.metrics import BOUNDS, EVENTS, FunctionTotals
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.net.http.responses import PLAIN_TEXT, send_response
+from nuntwist.net.http.responses import PLAIN_TEXT, Headers, raw_response, send_response
 from nuntwist.net.proxy import FORWARDING, TrustedProxies
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
@@ -58,6 +59,7 @@ ELSEWHERE: Final = (
 UNKNOWN: Final = b"nothing here: GET /metrics, /healthz or /readyz\n"
 MAIN_SILENT: Final = b"the main process does not respond\n"
 NODE_HEADER: Final = b"nuntwist-node"
+ANY_ORIGIN: Final = (b"access-control-allow-origin", b"*")
 GET_ONLY: Final = b"this path takes GET and HEAD; POST commands to /\n"
 
 
@@ -114,22 +116,8 @@ class Monitoring(Resource):
         if request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", b"GET, HEAD")
             return send_response(request, 405, GET_ONLY)
-        if request.method == b"HEAD" and request.path != b"/metrics":
-            # The JavaScript client reads the status, in a page of any origin.
-            request.setHeader(b"access-control-allow-origin", b"*")
-        if request.path == b"/healthz" and self.is_main_silent:
-            return send_response(request, 503, MAIN_SILENT)
-        if request.path == b"/healthz":
-            return send_response(request, 200, b"ok\n")
-        if request.path == b"/readyz" and (reason := self._why_not_ready()):
-            return send_response(request, 503, f"not ready: {reason}\n".encode())
-        if request.path == b"/readyz":
-            obstacle = self.replica_set().obstacle()
-            if obstacle is None or obstacle.is_ready:
-                self._name_node(request)
-                is_reader = _role(self.replica_set().view()) == "Reader"
-                return send_response(request, 200, b"ready: reader\n" if is_reader else b"ready\n")
-            return send_response(request, 503, f"not ready: {obstacle.reason}\n".encode())
+        if request.path != b"/metrics":
+            return send_response(request, *self._health(request.method, request.path))
         if only_local and not is_local_request(request, self.policy.trusted):
             return send_response(request, 403, ELSEWHERE)
         headers = (*PLAIN_TEXT, (b"content-type", CONTENT_TYPE))
@@ -142,14 +130,40 @@ class Monitoring(Resource):
         )
         return NOT_DONE_YET
 
-    def _name_node(self, request: Request) -> None:
-        """Add the header that invites the clients of a silent node to reconnect. A node with a long
-        queue omits it, because they would only add to the overload."""
+    def health_response(self, path: bytes) -> bytes:
+        """Return the whole response to ``HEAD /healthz`` or ``HEAD /readyz``."""
+        code, text, headers = self._health(b"HEAD", path)
+        status = b"%d %b" % (code, RESPONSES[code])
+        return raw_response(status, (*headers, (b"content-length", b"%d" % len(text))))
+
+    def _health(self, method: bytes, path: bytes) -> tuple[int, bytes, Headers]:
+        """Return the status, the body and the headers of a health check's response."""
+        # The JavaScript client reads the status, in a page of any origin.
+        headers = (*PLAIN_TEXT, ANY_ORIGIN) if method == b"HEAD" else PLAIN_TEXT
+        if path == b"/healthz" and self.is_main_silent:
+            return 503, MAIN_SILENT, headers
+        if path == b"/healthz":
+            return 200, b"ok\n", headers
+        if reason := self._why_not_ready():
+            return 503, f"not ready: {reason}\n".encode(), headers
+        obstacle = self.replica_set().obstacle()
+        if obstacle is not None and not obstacle.is_ready:
+            return 503, f"not ready: {obstacle.reason}\n".encode(), headers
+        is_reader = _role(self.replica_set().view()) == "Reader"
+        text = b"ready: reader\n" if is_reader else b"ready\n"
+        return 200, text, (*headers, *self._node_headers())
+
+    def _node_headers(self) -> Headers:
+        """Return the headers that invite the clients of a silent node to reconnect. A node with a
+        long queue has none, because those clients would only add to the overload."""
         scheduler = self.pipeline.scheduler
         has_long_queue = scheduler.is_busy or scheduler.keeps_clients_waiting
-        if self.public_id and not (scheduler.is_overloaded and has_long_queue):
-            request.setHeader(NODE_HEADER, self.public_id.encode())
-            request.setHeader(b"access-control-expose-headers", NODE_HEADER)
+        if not self.public_id or (scheduler.is_overloaded and has_long_queue):
+            return ()
+        return (
+            (NODE_HEADER, self.public_id.encode()),
+            (b"access-control-expose-headers", NODE_HEADER),
+        )
 
     def families(self) -> list[Metric]:
         """Return all metrics of this process."""

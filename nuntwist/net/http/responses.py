@@ -56,6 +56,11 @@ def plain_response(status: bytes, text: bytes, request: Request | None = None) -
         *cors_headers(request),
         (b"content-length", b"%d" % len(text)),
     )
+    return raw_response(status, headers, text)
+
+
+def raw_response(status: bytes, headers: Headers, text: bytes = b"") -> bytes:
+    """Encode a response that has exactly these headers."""
     lines = [b"HTTP/1.1 " + status, *(b"%b: %b" % header for header in headers)]
     return b"\r\n".join([*lines, b"", text])
 

@@ -58,9 +58,16 @@ _FIRST_TOKEN: Final = re.compile(
 )
 """Matches a newcomer's request for a token. That of a renewal has a body."""
 _TOKEN: Final = b"POST /accounts/token "
-_IMPATIENT: Final = (_TOKEN, b"HEAD /readyz ", b"HEAD /healthz ")
+_HEAD_PROBES: Final = (b"HEAD /readyz ", b"HEAD /healthz ")
+_IMPATIENT: Final = (_TOKEN, *_HEAD_PROBES)
 """The requests that pages give up and repeat. A node that is behind skips those whose client has
 left, or it might never reach one that is still awaited."""
+_BARE_REQUEST: Final = re.compile(
+    rb"[^\r\n]+ HTTP/1\.1\r\n"
+    rb"(?:(?!(?i:connection:(?! keep-alive\r)|transfer-encoding|content-length(?!: 0\r)))"
+    rb"[^\r\n]+\r\n){0,50}\r\n"
+)
+"""Matches a complete request that has no body, and after which its connection stays open."""
 PIECE: Final = 2048
 """The number of bytes passed to Twisted's parser at a time. It is small because the parser needs
 about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""
@@ -197,6 +204,8 @@ class HttpConnection(HTTPChannel):
             )
             self.refuse(b"400 Bad Request", NO_TLS + b"\n")
             return
+        if is_idle and data.startswith(_HEAD_PROBES) and self._answer_proxy_check(data):
+            return
         may_be_stale = is_idle and data.startswith(_IMPATIENT) and self._is_node_behind()
         if may_be_stale and abort_if_abandoned(self.transport):
             return
@@ -216,13 +225,44 @@ class HttpConnection(HTTPChannel):
         self._parse()
         self.count_input()
 
+    def _answer_proxy_check(self, data: bytes) -> bool:
+        """Respond to a proxy's health check at once; return False if it has to be parsed.
+
+        A proxy may check before each request, and repeats a check that is late. If each cost a
+        connection, the checks alone could keep a node overloaded.
+        """
+        if self.site.health_response is None or not self._can_skip_parser(data):
+            return False
+        path = data.split(b" ", 2)[1]
+        self._respond_unparsed(self.site.health_response(path))
+        return True
+
     def _refuse_newcomer(self, data: bytes) -> bool:
         """Refuse a request for a first token if too many wait; return whether it was refused."""
         refusal = self.site.early_refusal(self.site.pipeline.scheduler.waiting_newcomers)
-        if refusal is not None:
-            self._policy.report("overload_refused", self._policy.peer_in(self.transport, data))
-            self._close_with(refusal)
-        return refusal is not None
+        if refusal is None:
+            return False
+        self._policy.report("overload_refused", self._policy.peer_in(self.transport, data))
+        if self._can_skip_parser(data):
+            self._respond_unparsed(refusal)
+        else:
+            self._close_with(refusal.replace(b"\r\n", b"\r\nConnection: close\r\n", 1))
+        return True
+
+    def _can_skip_parser(self, data: bytes) -> bool:
+        """Whether the connection can go on after a response to this unparsed input. Such requests
+        bypass the scheduler. That is safe only behind a proxy, which spends more on each."""
+        if not self._is_from_proxy or self._must_wait() or self.site.is_stopping:
+            return False
+        return _BARE_REQUEST.fullmatch(data) is not None
+
+    def _respond_unparsed(self, response: bytes) -> None:
+        self._has_begun = True
+        self.has_sent_file = False
+        self._policy.forget(self)
+        self._policy.commands.start(self)
+        self.transport.write(response)
+        self._offer_slot()
 
     def _is_node_behind(self) -> bool:
         reactor = getattr(self.transport, "reactor", None)
@@ -562,6 +602,7 @@ class HttpSite(Site):
     :param pipeline: its scheduler decides when input is parsed.
     :param route_limit: returns the body limit of the route for a method and a URL, or None.
     :param early_refusal: see ``AccountsProxy.early_refusal``.
+    :param health_response: see ``Monitoring.health_response``.
     :ivar frames: the WebSocket factory; None if this port accepts no WebSocket connections.
     :ivar connections: the open connections, as an ordered set.
     :ivar is_stopping: whether each connection is closed after its current response.
@@ -580,6 +621,7 @@ class HttpSite(Site):
         pipeline: Pipeline,
         route_limit: Callable[[bytes, bytes], int | None] | None = None,
         early_refusal: Callable[[int], bytes | None] = lambda _: None,
+        health_response: Callable[[bytes], bytes] | None = None,
     ) -> None:
         super().__init__(
             resource,
@@ -596,6 +638,7 @@ class HttpSite(Site):
         self.pipeline = pipeline
         self.body_limit = body_limit
         self.early_refusal = early_refusal
+        self.health_response = health_response
         self._route_limit = route_limit
         self.connections: dict[HttpConnection, None] = {}
         self.is_stopping = False

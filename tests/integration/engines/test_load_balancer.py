@@ -51,7 +51,7 @@ class FakeHandler(BaseHTTPRequestHandler):
         if self.path == "/crash":
             return
         if self.path == "/slow":
-            # This is longer than the timeouts of both health checks.
+            # This is longer than the timeout of a readiness check.
             threading.Event().wait(2.5)
         with suppress(OSError):
             self.send_response(503 if self.path == "/error" else 200)
@@ -212,8 +212,8 @@ def test_the_health_check_of_a_page_is_not_sent_twice(site: Balanced) -> None:
     assert not any("Sender" in check for instance in site.instances for check in instance.checks)
 
 
-def test_each_readiness_check_has_a_connection_of_its_own(site: Balanced) -> None:
-    # Otherwise a visitor could make a check wait behind its other requests, and so fail it.
+def test_the_checks_keep_their_connections(site: Balanced) -> None:
+    # Otherwise accepting them would take all the time of an overloaded instance.
     site.browser.get("/").raise_for_status()
     checks = [check for instance in site.instances for check in instance.checks]
-    assert {"Connection: close" in check for check in checks if "/readyz" in check} == {True}
+    assert {"Connection: close" in check for check in checks if "/readyz" in check} == {False}

@@ -10,6 +10,7 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
 
 from nuntwist.commit.scheduler import MANY_ADDRESSES
+from nuntwist.net.proxy import TrustedProxies
 from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport
 from tests.support.memory_nodes.busy_node import MS, BusyClock, call, page_at, run
 from tests.support.memory_nodes.rules import Site
@@ -17,6 +18,8 @@ from tests.support.memory_nodes.rules import Site
 REQUEST = UPGRADE % b"/v1/ws"
 ACCEPTED = b"HTTP/1.1 101"
 FIRST_TOKEN = b"POST /accounts/token HTTP/1.1\r\nHost: test\r\nContent-Length: 0\r\n\r\n"
+CHECK = b"HEAD /readyz HTTP/1.1\r\nHost: test\r\n%b\r\n"
+PROXY = "10.0.0.9"
 PORTS = pytest.mark.parametrize("port", ["http", "websocket"])
 
 
@@ -31,6 +34,7 @@ class Rush:
         self.clock = BusyClock()
         self.node = Site('[keys."{key}"]\nlist = "anyone"', MemoryNode(clock=self.clock)).node
         self.scheduler = self.node.node.pipeline.scheduler
+        self.node.policy.trusted = TrustedProxies([PROXY])
 
     def queue(self, count: int, seconds: float) -> None:
         """Queue handshakes from different addresses, which together take ``seconds``."""
@@ -202,3 +206,56 @@ def test_the_renewals_of_a_crowd_do_not_starve_a_client_that_was_active() -> Non
     _, rest = rush.connect("10.0.0.1", data=b"GET /v1/db/d/keys/a HTTP/1.1\r\n\r\n")
     run(rush.clock, 50 * MS, [])
     assert rest.value()
+
+
+@pytest.mark.parametrize(
+    ("host", "rest", "is_immediate"),
+    [
+        (PROXY, b"", True),
+        (PROXY, b"Connection: Keep-Alive\r\nContent-Length: 0\r\n", True),
+        ("10.0.0.2", b"", False),
+        (PROXY, b"Connection: close\r\n", False),
+        (PROXY, b"content-length: 01\r\n", False),
+        (PROXY, b"Transfer-Encoding: chunked\r\n", False),
+        (PROXY, b"\r\nGET / HTTP/1.1\r\n", False),
+    ],
+)
+def test_only_the_bare_check_of_a_proxy_skips_the_queue_on_a_used_connection(
+    host: str, rest: bytes, is_immediate: bool
+) -> None:
+    rush = Rush()
+    protocol, transport = rush.connect(host, data=CHECK % b"")
+    transport.clear()
+    rush.queue(100, 1.0)
+    protocol.dataReceived(CHECK % rest)
+    assert transport.value().startswith(b"HTTP/1.1 200 OK\r\n") == is_immediate
+
+
+def test_the_connection_of_a_proxy_stays_open_until_its_checks_end() -> None:
+    rush = Rush()
+    protocol, transport = rush.connect(PROXY, data=CHECK % b"")
+    rush.node.monitoring.is_main_silent = True
+    for _ in range(10):
+        rush.clock.advance(20.0)
+        protocol.dataReceived(b"HEAD /healthz HTTP/1.1\r\n\r\n")
+    assert transport.value().count(b"\r\n\r\nHTTP/1.1 503 ") == 10
+    assert not transport.disconnecting
+    rush.clock.advance(200.0)
+    assert transport.disconnecting
+
+
+def test_a_proxy_that_does_not_read_gets_no_further_responses() -> None:
+    protocol, transport = Rush().connect(PROXY, data=CHECK % b"")
+    protocol.pauseProducing()
+    protocol.dataReceived(CHECK % b"")
+    assert transport.value().count(b"HTTP/1.1") == 1
+
+
+@pytest.mark.parametrize(("host", "closes"), [(PROXY, False), ("10.0.0.2", True)])
+def test_an_early_refusal_keeps_only_the_connection_of_a_proxy(host: str, closes: bool) -> None:
+    rush = Rush()
+    rush.node.site.early_refusal = lambda _: b"HTTP/1.1 503 Busy\r\n\r\n"
+    protocol, transport = rush.connect(host, data=FIRST_TOKEN)
+    protocol.dataReceived(FIRST_TOKEN)
+    assert (b"\r\nConnection: close\r\n" in transport.value()) == closes
+    assert transport.value().count(b" 503 ") == (1 if closes else 2)
