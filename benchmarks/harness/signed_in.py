@@ -38,6 +38,7 @@ SITE = "notes.localhost"
 TOKEN_TIMEOUT = 20.0
 RECONNECT_WAIT = 2.0
 LAST_TIMEOUT_RETRY = 60.0
+LAST_BUSY_RETRY = 60.0
 REUSE = 30.0
 FIRST_RENEWAL_RETRY = 4.0
 LAST_PROBING = 70.0
@@ -208,6 +209,7 @@ class SignedInPage:
         crowd = self._crowd
         # A task group loses a cancellation that coincides with a failure.
         while not crowd.is_leaving:
+            reason = ""
             try:
                 # The first task that fails ends the connection.
                 async with asyncio.TaskGroup() as self._tasks:
@@ -221,6 +223,8 @@ class SignedInPage:
             is_down = self._is_opening or self._is_unreachable
             may_be_restarting = is_down and self._failures < RESTART_ATTEMPTS
             limit = RESTART_RETRY if may_be_restarting else LAST_RETRY
+            if reason in ("close code 4013", "full"):
+                limit = LAST_BUSY_RETRY
             self._is_opening = False
             self._looking = None
             self._responses.clear()
@@ -281,7 +285,9 @@ class SignedInPage:
             return
         if reason in ("busy", "timeout"):
             await asyncio.sleep(uniform(0.5, 1.5) * self._retry_after)
-        elif reason != "status 429":
+        elif reason == "status 429":
+            raise ConnectionError("full")
+        else:
             await self._probe()
             self._probing_until = monotonic() + min(LAST_PROBING, 2**self._failures)
         raise ConnectionError("no token")

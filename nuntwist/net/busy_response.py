@@ -20,8 +20,9 @@ _KEY_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 """See RFC 6455, section 4.2.2."""
 _HANDSHAKE: Final = (
     b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Accept: %b\r\n\r\n"
+    b"Retry-After: 2\r\nSec-WebSocket-Accept: %b\r\n\r\n"
 )
+"""``Retry-After`` shows a load balancer that this response is a refusal."""
 
 
 def busy_response(request: bytes, had_origin: bool = False) -> bytes | None:

@@ -110,6 +110,7 @@ class PolicySettings:
     """The settings of a :class:`ConnectionPolicy`; see docs/reference/settings.md.
 
     :ivar connections: the maximum total number of connections; 0 for no limit.
+    :ivar reserve: how many more are allowed, except for WebSockets.
     :ivar per_address: the maximum number of connections from one address; 0 for no limit.
     :ivar handshake: the timeout in seconds for a handshake or HTTP request headers; 0 for none.
     :ivar command: seconds from the first to the last byte of a command or body; 0 for no limit.
@@ -126,6 +127,7 @@ class PolicySettings:
     """
 
     connections: int = 0
+    reserve: int = 0
     per_address: int = 0
     handshake: float = 10.0
     command: float = 60.0
@@ -169,6 +171,7 @@ class ConnectionPolicy:
             report=self.report,
             trusted=self.trusted,
             seconds=clock.seconds,
+            reserve=settings.reserve,
         )
         self.input_memory = InputMemory(
             settings.input_total, partial(self.report, "unfinished_closed"), pool

@@ -12,6 +12,9 @@ A *download* also needs a slot of a second, smaller pool, which is shared by the
 downloads always leave room for pages and WebSockets. An address loses its downloads before any
 other connection.
 
+A node that serves accounts has a *reserve* of further slots, which WebSockets cannot take: each
+needs a slot of a third pool too. So the pages of a full node can still renew their tokens.
+
 A few *spare* slots exist beyond the limit, and are shared by the same rule. They serve monitoring,
 other nodes, and connections that cannot be classified before their first bytes arrive: a connection
 to the TCP port may come from a node, and a trusted proxy has not reported its client's address yet.
@@ -91,6 +94,7 @@ class Slot:
     :ivar transport: the socket's transport, below any TLS.
     :ivar idle: None unless this is an HTTP connection that waits for a request.
     :ivar download: the connection's slot in the pool of downloads, while it sends a file.
+    :ivar websocket: its slot in the pool of WebSockets, if the node has a reserve.
     """
 
     address: str
@@ -101,6 +105,7 @@ class Slot:
     transport: Any = None
     idle: IdleState | None = None
     download: Slot | None = None
+    websocket: Slot | None = None
 
     def set_idle(self, idle: IdleState | None) -> None:
         """Offer the slot to new connections, or withdraw the offer with None."""
@@ -133,6 +138,8 @@ class Slot:
             pool.remove(self)
             self.rank = rank
             pool.add(self)
+        if self.websocket is not None:
+            self.websocket.raise_rank(rank)
 
 
 def slot_of(transport: Any) -> Slot | None:
@@ -292,6 +299,7 @@ class ConnectionLimit:
     :param report: called with the name of a counter, and a description of the connection.
     :param trusted: the trusted proxies, which are exempt from the per-address limit.
     :param seconds: returns the time of the clock that ``IdleState.since`` refers to.
+    :param reserve: how many connections are allowed beyond ``total``, except for WebSockets.
     :ivar evictions: how many connections have been closed to make room for new ones.
     """
 
@@ -302,12 +310,15 @@ class ConnectionLimit:
         report: Callable[[str, str], object],
         trusted: TrustedProxies,
         seconds: Callable[[], float],
+        reserve: int = 0,
     ) -> None:
         self._seconds = seconds
         self._per_address = per_address
         self._report = report
         self._trusted = trusted
-        self._regular = _Pool(total)
+        self._regular = _Pool(total + reserve)
+        self._has_reserve = reserve > 0
+        self._websockets = _Pool(total)
         self._spare = _Pool(SPARE)
         self._downloads = _Pool(download_allowance(total))
         self.evictions = 0
@@ -320,7 +331,7 @@ class ConnectionLimit:
     @property
     def room(self) -> float:
         """How many more connections fit without an eviction; infinite if there is no limit."""
-        return self._regular.room
+        return min(self._regular.room, self._websockets.room)
 
     @property
     def is_crowded(self) -> bool:
@@ -353,6 +364,27 @@ class ConnectionLimit:
         slot.transport = None
         slot.idle = None
         self.end_download(slot)
+        if slot.websocket is not None:
+            self.remove(slot.websocket)
+
+    def has_room_for_websocket(self, peer: str) -> bool:
+        """Whether a client could open a WebSocket without using the reserve."""
+        pool = self._websockets
+        return not pool.is_full or pool.victim(pool.held_by(address_of(peer))) is not None
+
+    def admit_websocket(self, transport: Any, behind: str | None) -> bool:
+        """Call :meth:`admit` for a WebSocket, and keep that connection out of the reserve."""
+        if not self.admit(transport, behind):
+            return False
+        slot = slot_of(transport)
+        if slot is None or not self._has_reserve:
+            return True
+        pool = self._websockets
+        slot.websocket = Slot(slot.address, transport=slot.transport)
+        if self._take(pool, slot.websocket, held=pool.held_by(slot.address)):
+            return True
+        self._refuse(slot)
+        return False
 
     def begin_download(self, slot: Slot) -> bool:
         """Count a connection as a download until :meth:`end_download`; False if it is refused."""
@@ -470,7 +502,7 @@ class ConnectionLimit:
 
     def _choose_victim(self, pool: _Pool, address: str, held: int) -> Slot | None:
         victim = pool.victim(held)
-        if pool is self._spare:
+        if pool in (self._spare, self._websockets):
             return victim
         if pool is self._downloads:
             # The newest download has the least to lose.

@@ -236,7 +236,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
                 "pages_refused", f"{peer}, of the origin {self._origin!s:.100}", FOREIGN_ORIGIN
             )
             raise ConnectionDeny(400, "pages of this origin may not connect")
-        if not policy.connections.admit(self.transport, behind):
+        if not policy.connections.admit_websocket(self.transport, behind):
             raise ConnectionDeny(429, "too many connections")
         self._forwarded = behind
         self._may_deflate = self._is_json and self._extension is not None

@@ -18,6 +18,8 @@ from nuntwist.server.memory_budget import MemoryBudget
 
 OPEN_FILES = 200
 """File descriptors that a node may need in addition to client connections."""
+RESERVE_PERCENT = 10
+"""A node that serves accounts allows this much more than its limit, except for WebSockets."""
 SELECT_FILES = 1024
 """``FD_SETSIZE``: the ``select`` call, which Twisted uses on macOS, supports only file descriptors
 below this number."""
@@ -37,12 +39,17 @@ def allowed_connections(
     most = budget.connections
     # Reserve descriptors for the node's own files. A snapshot opens one file for each partition.
     own = max(OPEN_FILES, OPEN_FILES // 2 + config.s3_number_of_partitions)
-    wanted = most + own
+    sockets = most + _reserve(config, most)
+    wanted = sockets + own
     watchable = min(wanted, SELECT_FILES) if isinstance(reactor, SelectReactor) else wanted
     allowed = _allowed_files(watchable, may_raise)
     if allowed == wanted:
         return most
-    fitting = max(1, allowed - own)
+    fitting = allowed - own
+    if sockets > most:
+        # The reserve shrinks with the limit.
+        fitting = fitting * 100 // (100 + RESERVE_PERCENT)
+    fitting = max(1, fitting)
     if allowed < watchable:
         reason = "this process may open"
         remedy = f"ulimit -n {wanted}"
@@ -77,6 +84,11 @@ def _allowed_files(wanted: int, may_raise: bool) -> int:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (attempt, hard))
                 return attempt
     return soft
+
+
+def _reserve(config: NodeConfig, connections: int) -> int:
+    """Return the connections beyond the limit, over which a full node's pages renew tokens."""
+    return connections * RESERVE_PERCENT // 100 if config.accounts_proxy == "on" else 0
 
 
 def overload_advice(config: NodeConfig) -> str:
@@ -122,6 +134,7 @@ def policy_settings(config: NodeConfig, budget: MemoryBudget, connections: int) 
     """
     return PolicySettings(
         connections=connections,
+        reserve=_reserve(config, connections),
         per_address=config.max_connections_of_one,
         ping=PING_SECONDS,
         rate=config.command_rate,

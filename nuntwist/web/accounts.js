@@ -29,7 +29,8 @@ const TIMEOUT_MS = 20_000;
 /** A node that is too busy to refuse a request needs fewer of them. So each timeout in a row adds
  * TIMEOUT_MS to the back-off, up to this time. */
 const LAST_BACK_OFF_MS = 60_000;
-/** The accounts server refuses a body with a longer token. */
+/** The accounts server refuses a body with a longer token, so only its start is sent. Such a
+ * renewal waits among the newcomers, but a full node does not refuse it. */
 const MAX_PROOF_LENGTH = 1_000;
 /** `getToken` waits this long for a renewal, which a load balancer may have sent to a lost or busy
  * instance. It then uses the old token, if that is still valid. */
@@ -257,8 +258,8 @@ export class Accounts {
 
   /** Ask for a token. With a valid one as proof, the request passes the newcomers at a busy node. */
   async #requestToken() {
-    const token = this.#grant?.token ?? "";
-    const hasProof = Date.now() < this.#expires && token.length <= MAX_PROOF_LENGTH;
+    const token = this.#grant?.token.slice(0, MAX_PROOF_LENGTH) ?? "";
+    const hasProof = Date.now() < this.#expires;
     try {
       return await post("/accounts/token", hasProof ? { token } : {});
     } catch (/** @type {any} */ error) {

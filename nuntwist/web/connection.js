@@ -42,6 +42,8 @@ const PROBE_MS = 10_000;
 /** The back-off starts at FIRST_RETRY_MS, and doubles with each failure up to LAST_RETRY_MS. */
 const FIRST_RETRY_MS = 250;
 const LAST_RETRY_MS = 15_000;
+/** The limit at a full or busy node, whose refusals of a crowd could take all its time. */
+const LAST_BUSY_RETRY_MS = 60_000;
 /** A node that cannot be reached is usually restarting, and connection attempts put no load on it.
  * So the back-off is capped at RESTART_RETRY_MS for the first RESTART_ATTEMPTS attempts, which take
  * about a minute. */
@@ -272,7 +274,8 @@ export class Connection {
     this.#warnIfUnreachable();
     this.#disconnect();
     // With full jitter, thousands of clients reconnect over several seconds and not all at once.
-    const most = Math.min(this.#backOffLimit(), FIRST_RETRY_MS * 2 ** this.#failures++);
+    const limit = problem === "busy" && !least ? LAST_BUSY_RETRY_MS : this.#backOffLimit();
+    const most = Math.min(limit, FIRST_RETRY_MS * 2 ** this.#failures++);
     this.#retry = setTimeout(() => this.#open(), least + Math.random() * most);
     this.#events.onStatus(status, this.#unreachable.has(this.#address) ? "unreachable" : problem);
   }

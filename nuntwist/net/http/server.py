@@ -73,6 +73,7 @@ PIECE: Final = 2048
 about 10 µs per chunk of a chunked body, and a chunk may be as short as six bytes."""
 TOO_SLOW: Final = (b"408 Request Timeout", b"the request is too slow\n")
 STOPPING: Final = (b"503 Service Unavailable", b"the node is stopping\n")
+NO_SLOT: Final = (b"429 Too Many Requests", b"too many connections\n")
 NO_MEMORY: Final = (b"503 Service Unavailable", NO_ROOM + b"\n")
 HEADER_BYTES: Final = 200
 """The memory overhead of a parsed header in bytes, in addition to its text."""
@@ -185,18 +186,7 @@ class HttpConnection(HTTPChannel):
         # because a proxy may reuse a connection for it.
         is_idle = not (self.requests or self._input or self._buffer)
         if is_idle and _JSON_UPGRADE.match(data) and self.site.frames is not None:
-            # Keep reading while the handshake waits for the scheduler, so that a client that
-            # disconnects is noticed before any time is spent on it.
-            self._input = data
-            self._is_queued = True
-            self.count_input()
-            self.site.pipeline.scheduler.admit(
-                self._policy.peer_in(self.transport, data),
-                self._hand_over,
-                self._awaits_handshake,
-            )
-            if self._input:
-                self._policy.admissions.start(self)
+            self._queue_handshake(data)
             return
         if not self._has_begun and data.startswith(TLS_RECORD):
             self._policy.report(
@@ -225,6 +215,22 @@ class HttpConnection(HTTPChannel):
         self._parse()
         self.count_input()
 
+    def _queue_handshake(self, data: bytes) -> None:
+        peer = self._policy.peer_in(self.transport, data)
+        if not self._policy.connections.has_room_for_websocket(peer):
+            # In the queue, the attempts of a crowd would use up the reserve of connections.
+            self._policy.report("refused_connections", peer)
+            self._close_with(busy_response(data) or plain_response(*NO_SLOT))
+            return
+        # Keep reading while the handshake waits for the scheduler, so that a client that
+        # disconnects is noticed before any time is spent on it.
+        self._input = data
+        self._is_queued = True
+        self.count_input()
+        self.site.pipeline.scheduler.admit(peer, self._hand_over, self._awaits_handshake)
+        if self._input:
+            self._policy.admissions.start(self)
+
     def _answer_proxy_check(self, data: bytes) -> bool:
         """Respond to a proxy's health check at once; return False if it has to be parsed.
 
@@ -238,11 +244,13 @@ class HttpConnection(HTTPChannel):
         return True
 
     def _refuse_newcomer(self, data: bytes) -> bool:
-        """Refuse a request for a first token if too many wait; return whether it was refused."""
-        refusal = self.site.early_refusal(self.site.pipeline.scheduler.waiting_newcomers)
+        """Refuse a first token if the node is busy or full; return whether it was refused."""
+        peer = self._policy.peer_in(self.transport, data)
+        is_full = not self._policy.connections.has_room_for_websocket(peer)
+        refusal = self.site.early_refusal(self.site.pipeline.scheduler.waiting_newcomers, is_full)
         if refusal is None:
             return False
-        self._policy.report("overload_refused", self._policy.peer_in(self.transport, data))
+        self._policy.report("refused_connections" if is_full else "overload_refused", peer)
         if self._can_skip_parser(data):
             self._respond_unparsed(refusal)
         else:
@@ -620,7 +628,7 @@ class HttpSite(Site):
         body_limit: int,
         pipeline: Pipeline,
         route_limit: Callable[[bytes, bytes], int | None] | None = None,
-        early_refusal: Callable[[int], bytes | None] = lambda _: None,
+        early_refusal: Callable[[int, bool], bytes | None] = lambda *_: None,
         health_response: Callable[[bytes], bytes] | None = None,
     ) -> None:
         super().__init__(

@@ -58,6 +58,11 @@ class FakeHandler(BaseHTTPRequestHandler):
             self.end_headers()
             self.wfile.write(self.server.address.encode() + body)
 
+    def end_headers(self) -> None:
+        if self.server.is_full and self.command != "HEAD":
+            self.send_header("Retry-After", "2")
+        super().end_headers()
+
     def log_message(self, *_: object) -> None:
         """Do not log requests."""
 
@@ -69,6 +74,7 @@ class FakeInstance(ThreadingHTTPServer):
         super().__init__((address, port), FakeHandler)
         self.address = address
         self.is_ready = True
+        self.is_full = False
         self.stops_after_check = False
         self.checks: list[str] = []
         self.paths: list[str] = []
@@ -217,3 +223,14 @@ def test_the_checks_keep_their_connections(site: Balanced) -> None:
     site.browser.get("/").raise_for_status()
     checks = [check for instance in site.instances for check in instance.checks]
     assert {"Connection: close" in check for check in checks if "/readyz" in check} == {False}
+
+
+def test_a_browser_leaves_an_instance_that_has_refused_it(site: Balanced) -> None:
+    site.browser.post("/accounts/token")
+    assert "instance" in site.browser.cookies
+    for instance in site.instances:
+        instance.is_full = True
+    site.browser.post("/accounts/token")
+    assert "instance" not in site.browser.cookies
+    websocket = site.send("GET /v1/ws", "Connection: Upgrade\r\nUpgrade: websocket")
+    assert b"Set-Cookie: instance=; " in websocket.recv(4096)

@@ -99,6 +99,23 @@ test("the page learns each new problem once, and that it has ended", async (t) =
   assert.deepEqual(statuses, ["offline", "online"]);
 });
 
+test("a page that a full node keeps refusing waits up to a minute", async (t) => {
+  const page = outage(t, blocked, { userAgent: "Chrome/140.0" });
+  t.mock.method(Math, "random", () => 0.5);
+  let attempts = 0;
+  globalThis.WebSocket = class {
+    constructor() {
+      attempts++;
+      queueMicrotask(() => this.onclose({ code: 4013 }));
+    }
+    close() {}
+  };
+  await page.wait(70);
+  attempts = 0;
+  await page.wait(120);
+  assert.equal(attempts, 4);
+});
+
 /** Begin an upload to the node `a`, which ignores chunks. If frozen, it ignores health checks too. */
 async function stalledUpload(t, isFrozen) {
   const page = outage(t, blocked, { userAgent: "Chrome/140.0", url: ["http://b", "http://a"] });

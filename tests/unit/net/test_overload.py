@@ -254,7 +254,7 @@ def test_a_proxy_that_does_not_read_gets_no_further_responses() -> None:
 @pytest.mark.parametrize(("host", "closes"), [(PROXY, False), ("10.0.0.2", True)])
 def test_an_early_refusal_keeps_only_the_connection_of_a_proxy(host: str, closes: bool) -> None:
     rush = Rush()
-    rush.node.site.early_refusal = lambda _: b"HTTP/1.1 503 Busy\r\n\r\n"
+    rush.node.site.early_refusal = lambda *_: b"HTTP/1.1 503 Busy\r\n\r\n"
     protocol, transport = rush.connect(host, data=FIRST_TOKEN)
     protocol.dataReceived(FIRST_TOKEN)
     assert (b"\r\nConnection: close\r\n" in transport.value()) == closes

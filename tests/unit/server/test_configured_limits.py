@@ -1,4 +1,4 @@
-"""The warnings about overload give the advice that fits the node's settings."""
+"""The limits and the advice about overload fit the node's settings."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.config import NodeConfig
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.server.configured_limits import node_limits, policy_settings
+from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
 from nuntwist.server.memory_budget import memory_budget
 from nuntwist.settings import GIB
 from nuntwist.testing import MemoryNode
 
 INSTANCE = NodeConfig(app=".", oplog_url="postgresql://db/app")
+BUDGET = memory_budget(NodeConfig(max_connections=1000, total_memory=GIB))
 
 
 @pytest.mark.parametrize(
@@ -37,3 +38,17 @@ def test_each_warning_has_the_advice(config: NodeConfig, advice: str) -> None:
             node.pipeline.scheduler._note_wait(2.0)
             node.clock.advance(20.0)
     assert sum(advice in formatEvent(event) for event in events) == 4
+
+
+@pytest.mark.parametrize(
+    ("accounts", "files", "expected"),
+    [("off", 1200, (1000, 0)), ("on", 1300, (1000, 100)), ("on", 1200, (909, 90))],
+)
+def test_only_a_node_with_accounts_has_a_reserve_and_that_fits_its_open_files(
+    monkeypatch: pytest.MonkeyPatch, accounts: str, files: int, expected: tuple[int, int]
+) -> None:
+    monkeypatch.setattr("resource.getrlimit", lambda _: (files, files))
+    config = NodeConfig(accounts_proxy=accounts)
+    connections = allowed_connections(config, BUDGET, None, may_raise=False)
+    settings = policy_settings(config, BUDGET, connections)
+    assert (settings.connections, settings.reserve) == expected
