@@ -111,8 +111,8 @@ _logger = Logger()
 
 
 @dataclass(frozen=True, slots=True)
-class _QueuedUpgrade:
-    """The task of a WebSocket handshake, which is skipped if its client no longer waits."""
+class SkippableTask:
+    """A task such as a WebSocket handshake, which is skipped if its client no longer waits."""
 
     run: Task
     is_waiting: Callable[[], bool]
@@ -122,7 +122,7 @@ class _QueuedUpgrade:
 
 
 def _is_abandoned(task: Task) -> bool:
-    return isinstance(task, _QueuedUpgrade) and not task.is_waiting()
+    return isinstance(task, SkippableTask) and not task.is_waiting()
 
 
 class Scheduler:
@@ -388,7 +388,7 @@ class Scheduler:
         if self.is_overloaded and not is_waiting():
             return
         account = self.accounts.of(address_of(peer), HANDSHAKES)
-        task = _QueuedUpgrade(handshake, is_waiting)
+        task = SkippableTask(handshake, is_waiting)
         if self._may_skip_crowd(account):
             self.open_turn()
             self._run_charged(account, self.seconds(), task)

@@ -31,6 +31,7 @@ from twisted.web.server import Request, Site
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
+from nuntwist.commit.scheduler import SkippableTask
 from nuntwist.net.busy_response import busy_response
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.connection_limits import OVERLOADED, ConnectionPolicy
@@ -44,7 +45,7 @@ from nuntwist.net.large_requests import NO_ROOM
 from nuntwist.net.timeouts import abort_if_abandoned, has_unread_input, is_quiet, unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN, switch_protocol
 from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.sessions.cpu_usage import HANDSHAKES, NEWCOMERS, CpuAccount
+from nuntwist.sessions.cpu_usage import HANDSHAKES, NEWCOMERS, CpuAccount, Task
 from nuntwist.sessions.session import Session
 
 _JSON_UPGRADE: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
@@ -227,7 +228,7 @@ class HttpConnection(HTTPChannel):
         self._input = data
         self._is_queued = True
         self.count_input()
-        self.site.pipeline.scheduler.admit(peer, self._hand_over, self._awaits_handshake)
+        self.site.pipeline.scheduler.admit(peer, self._hand_over, self._is_client_waiting)
         if self._input:
             self._policy.admissions.start(self)
 
@@ -313,7 +314,7 @@ class HttpConnection(HTTPChannel):
         size: int = 2 * self._receivedHeaderSize + HEADER_BYTES * self._receivedHeaderCount
         return size
 
-    def _awaits_handshake(self) -> bool:
+    def _is_client_waiting(self) -> bool:
         return not self.is_closing and not abort_if_abandoned(self.transport)
 
     def _hand_over(self) -> None:
@@ -359,7 +360,10 @@ class HttpConnection(HTTPChannel):
         elif not scheduler.run_now(account, self._feed):
             self._is_queued = True
             self.transport.pauseProducing()
-            scheduler.submit(account, self._feed_in_turn)
+            task: Task = self._feed_in_turn
+            if self._input.startswith(_IMPATIENT):
+                task = SkippableTask(task, self._is_client_waiting)
+            scheduler.submit(account, task)
 
     def _feed(self) -> None:
         scheduler = self.site.pipeline.scheduler
@@ -379,8 +383,6 @@ class HttpConnection(HTTPChannel):
 
     def _feed_in_turn(self) -> None:
         self._is_queued = False
-        if self._input.startswith(_IMPATIENT) and abort_if_abandoned(self.transport):
-            return
         if self._input and not self._must_wait():
             self.transport.resumeProducing()
             try:

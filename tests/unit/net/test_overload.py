@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 from unittest.mock import Mock
 
@@ -11,6 +12,7 @@ from twisted.internet.protocol import connectionDone
 
 from nuntwist.commit.scheduler import MANY_ADDRESSES
 from nuntwist.net.proxy import TrustedProxies
+from nuntwist.sessions.cpu_usage import NEWCOMERS
 from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport
 from tests.support.memory_nodes.busy_node import MS, BusyClock, call, page_at, run
 from tests.support.memory_nodes.rules import Site
@@ -176,10 +178,12 @@ def test_requests_for_first_tokens_do_not_overtake_admitted_clients() -> None:
     assert rest.value()
     abandoned = crowd.pop()
     abandoned.connected = True
-    abandoned.getHandle = lambda: Mock(recv=lambda *_: b"")
+    abandoned.getHandle = lambda: Mock(recv=lambda *_: rush.clock.spend(MS) or b"")
     rush.clock.advance(5.0)
     assert all(b"token" in transport.value() for transport in crowd)
     assert not abandoned.value()
+    # A charge would put the next attempt of that client behind all others.
+    assert scheduler.accounts.of(NEWCOMERS, address(199)).level == -math.inf
 
 
 @pytest.mark.parametrize("postponed", [0, 100])
