@@ -63,6 +63,7 @@ _UPGRADE = (
     "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==",
     "Sec-WebSocket-Version: 13",
 )
+_REFUSED = "close code 4013"
 _MASK = bytes(4)
 _CLOSE = 0x88
 _PING = 0x89
@@ -223,8 +224,11 @@ class SignedInPage:
             is_down = self._is_opening or self._is_unreachable
             may_be_restarting = is_down and self._failures < RESTART_ATTEMPTS
             limit = RESTART_RETRY if may_be_restarting else LAST_RETRY
-            if reason in ("close code 4013", "full"):
+            if reason in (_REFUSED, "full"):
                 limit = LAST_BUSY_RETRY
+            if reason == _REFUSED:
+                self._quiet_until = monotonic() + 2 * QUIET
+                self._failures += 1
             self._is_opening = False
             self._looking = None
             self._responses.clear()
@@ -320,7 +324,8 @@ class SignedInPage:
             self._crowd.failures[f"{'renewal' if proof else 'token'} {reason}"] += 1
             return reason
         self._timeouts = 0
-        self._quiet_until = monotonic() + QUIET_FACTOR * (monotonic() - asked_at)
+        quiet_until = monotonic() + QUIET_FACTOR * (monotonic() - asked_at)
+        self._quiet_until = max(self._quiet_until, quiet_until)
         self._token = grant["token"]
         self._expires_at = asked_at + grant["expires_in"]
         return ""

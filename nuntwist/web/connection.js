@@ -432,10 +432,13 @@ export class Connection {
     };
     const onLost = (/** @type {any} */ event) => {
       if (socket !== this.socket) return;
-      const isBusy = event?.code === TRY_AGAIN_LATER;
+      if (event?.code !== TRY_AGAIN_LATER) return this.reconnect();
       // Firefox may skip the open event if the close frame arrives with the handshake.
-      if (isBusy) this.#unreachable.delete(address);
-      this.reconnect(0, isBusy ? "busy" : undefined);
+      this.#unreachable.delete(address);
+      this.#balancer?.refused();
+      // A refusal counts twice, so that a crowd backs off sooner.
+      this.#failures++;
+      this.reconnect(0, "busy");
     };
     socket.onclose = onLost;
     socket.onerror = onLost;

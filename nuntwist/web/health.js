@@ -189,7 +189,13 @@ export class BalancerWatchdog {
    * be as slow, and the checks of a crowd would only add to the load.
    * @param {number} duration in milliseconds */
   queuedFor(duration) {
-    this.#quietUntil = performance.now() + 2 * duration;
+    this.#quietUntil = Math.max(this.#quietUntil, performance.now() + 2 * duration);
+  }
+
+  /** Record that a full or busy node has refused the WebSocket. The next attempt, which may follow
+   * a long back-off, then sends no checks. */
+  refused() {
+    this.#quietUntil = performance.now() + 2 * QUIET_MS;
   }
 
   /** Record that a WebSocket begins to open. */

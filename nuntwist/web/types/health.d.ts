@@ -42,6 +42,9 @@ export declare class BalancerWatchdog {
      * be as slow, and the checks of a crowd would only add to the load.
      * @param {number} duration in milliseconds */
     queuedFor(duration: number): void;
+    /** Record that a full or busy node has refused the WebSocket. The next attempt, which may follow
+     * a long back-off, then sends no checks. */
+    refused(): void;
     /** Record that a WebSocket begins to open. */
     start(): void;
     /** Record that the WebSocket is open. */

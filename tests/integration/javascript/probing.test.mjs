@@ -99,21 +99,23 @@ test("the page learns each new problem once, and that it has ended", async (t) =
   assert.deepEqual(statuses, ["offline", "online"]);
 });
 
-test("a page that a full node keeps refusing waits up to a minute", async (t) => {
+test("a page that a full node keeps refusing waits up to a minute, and sends no checks", async (t) => {
   const page = outage(t, blocked, { userAgent: "Chrome/140.0" });
   t.mock.method(Math, "random", () => 0.5);
   let attempts = 0;
   globalThis.WebSocket = class {
     constructor() {
       attempts++;
-      queueMicrotask(() => this.onclose({ code: 4013 }));
+      setTimeout(() => this.onclose({ code: 4013 }), 10_000);
     }
     close() {}
   };
-  await page.wait(70);
+  await page.wait(50);
   attempts = 0;
+  page.probed = [];
   await page.wait(120);
-  assert.equal(attempts, 4);
+  assert.equal(attempts, 3);
+  assert.deepEqual(page.probed, []);
 });
 
 /** Begin an upload to the node `a`, which ignores chunks. If frozen, it ignores health checks too. */
