@@ -159,6 +159,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     group.add_argument("--lifetime", type=int, help="seconds for which a token is valid")
     group.add_argument("--duration", type=int, help="seconds from the first arrival to the results")
     group.add_argument("--outage", type=int, help="seconds for which PostgreSQL then stops")
+    group.add_argument("--max-connections", type=int, help="NUN_MAX_CONNECTIONS of each instance")
     group.add_argument("--proxy", action="store_true", help="use deploy/postgres/Caddyfile")
     options = parser.parse_args(arguments)
     if options.action == "compare" and not options.revision:
@@ -190,6 +191,7 @@ def settings_of(options: argparse.Namespace) -> Settings:
         "lifetime": options.lifetime,
         "duration": options.duration,
         "outage": options.outage,
+        "max_connections": options.max_connections,
         "proxy": options.proxy,
     }
     known = {name: value for name, value in changes.items() if value is not None}

@@ -60,6 +60,7 @@ class Settings:
     lifetime: int = 300
     duration: int = 480
     outage: int = 0
+    max_connections: int | None = None
     proxy: bool = False
 
     def facts(self) -> dict[str, object]:

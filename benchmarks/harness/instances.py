@@ -13,6 +13,7 @@ from pathlib import Path
 
 import psutil
 
+from benchmarks.harness.bench import Settings
 from benchmarks.harness.servers import PASSWORD, USER
 from benchmarks.harness.signed_in import SITE
 from tests.support.processes.instances import Served, nun_db
@@ -37,11 +38,10 @@ list = "signed-in"
 class InstanceGroup:
     """Running instances, which stop when ``stack`` closes.
 
-    :param lifetime: of a token, in seconds.
     :ivar addresses: where clients connect: to Caddy, or else to any instance.
     """
 
-    def __init__(self, stack: ExitStack, directory: Path, lifetime: int, has_proxy: bool) -> None:
+    def __init__(self, stack: ExitStack, directory: Path, settings: Settings) -> None:
         app = directory / "notes"
         directory.mkdir()
         nun_db("init", "--accounts", app)
@@ -56,7 +56,8 @@ class InstanceGroup:
             "NUN_TRUSTED_PROXIES": "127.0.0.0/24",
             "ACCOUNTS_ORIGIN": f"http://{SITE}",
             "ACCOUNTS_MAIL": "smtp://127.0.0.1:1",
-            "ACCOUNTS_TOKEN_SECONDS": str(lifetime),
+            "ACCOUNTS_TOKEN_SECONDS": str(settings.lifetime),
+            "NUN_MAX_CONNECTIONS": str(settings.max_connections or "auto"),
         }
         port, https_port, http_port = free_ports(3)
         self.instances = []
@@ -68,7 +69,7 @@ class InstanceGroup:
         for instance in self.instances:
             instance.ready()
         self.addresses = [(host, port) for host in HOSTS]
-        if has_proxy:
+        if settings.proxy:
             url = f"http://{SITE}:{http_port}"
             stack.enter_context(load_balancer(directory, https_port, lambda: HOSTS, port, url))
             self.addresses = [("127.0.0.1", http_port)]

@@ -39,9 +39,8 @@ def run(bench: Bench) -> Iterator[Row]:
     """Measure how many users get in and stay, and how long the back end waits."""
     from benchmarks.harness.instances import InstanceGroup
 
-    settings = bench.settings
     with ExitStack() as stack:
-        group = InstanceGroup(stack, bench.fresh_directory(), settings.lifetime, settings.proxy)
+        group = InstanceGroup(stack, bench.fresh_directory(), bench.settings)
         # A full collection would stop all clients for up to a second.
         stack.callback(gc.set_threshold, *gc.get_threshold())
         gc.set_threshold(10_000, 10, 1000)
