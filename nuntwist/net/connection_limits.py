@@ -110,7 +110,7 @@ class PolicySettings:
     """The settings of a :class:`ConnectionPolicy`; see docs/reference/settings.md.
 
     :ivar connections: the maximum total number of connections; 0 for no limit.
-    :ivar reserve: how many more are allowed, except for WebSockets.
+    :ivar reserve: the number of further connections, which may not be WebSockets.
     :ivar per_address: the maximum number of connections from one address; 0 for no limit.
     :ivar handshake: the timeout in seconds for a handshake or HTTP request headers; 0 for none.
     :ivar command: seconds from the first to the last byte of a command or body; 0 for no limit.

@@ -12,8 +12,9 @@ A *download* also needs a slot of a second, smaller pool, which is shared by the
 downloads always leave room for pages and WebSockets. An address loses its downloads before any
 other connection.
 
-A node that serves accounts has a *reserve* of further slots, which WebSockets cannot take: each
-needs a slot of a third pool too. So the pages of a full node can still renew their tokens.
+The pages of a full node must still be able to renew their tokens over HTTP. So a node that serves
+accounts adds a *reserve* to its limit, and counts its WebSockets in a third pool, which has the
+original limit. There a WebSocket competes only with other WebSockets.
 
 A few *spare* slots exist beyond the limit, and are shared by the same rule. They serve monitoring,
 other nodes, and connections that cannot be classified before their first bytes arrive: a connection
@@ -299,7 +300,7 @@ class ConnectionLimit:
     :param report: called with the name of a counter, and a description of the connection.
     :param trusted: the trusted proxies, which are exempt from the per-address limit.
     :param seconds: returns the time of the clock that ``IdleState.since`` refers to.
-    :param reserve: how many connections are allowed beyond ``total``, except for WebSockets.
+    :param reserve: the number of further slots, which WebSockets cannot use.
     :ivar evictions: how many connections have been closed to make room for new ones.
     """
 
@@ -368,9 +369,13 @@ class ConnectionLimit:
             self.remove(slot.websocket)
 
     def has_room_for_websocket(self, peer: str) -> bool:
-        """Whether a client could open a WebSocket without using the reserve."""
+        """Whether the pool of WebSockets would admit a client, if necessary by an eviction.
+        Without a reserve, that pool stays empty."""
         pool = self._websockets
-        return not pool.is_full or pool.victim(pool.held_by(address_of(peer))) is not None
+        if not pool.is_full:
+            return True
+        address = address_of(peer)
+        return self._choose_victim(pool, address, pool.held_by(address)) is not None
 
     def admit_websocket(self, transport: Any, behind: str | None) -> bool:
         """Call :meth:`admit` for a WebSocket, and keep that connection out of the reserve."""
@@ -380,11 +385,14 @@ class ConnectionLimit:
         if slot is None or not self._has_reserve:
             return True
         pool = self._websockets
-        slot.websocket = Slot(slot.address, transport=slot.transport)
-        if self._take(pool, slot.websocket, held=pool.held_by(slot.address)):
-            return True
-        self._refuse(slot)
-        return False
+        websocket = Slot(slot.address, transport=slot.transport)
+        if not self._take(pool, websocket, held=pool.held_by(slot.address)):
+            self._refuse(slot)
+            return False
+        # Otherwise the pages of a hall would count against its renewals, and give way to others'.
+        slot.raise_rank(SlotPriority.PROTECTED)
+        slot.websocket = websocket
+        return True
 
     def begin_download(self, slot: Slot) -> bool:
         """Count a connection as a download until :meth:`end_download`; False if it is refused."""
@@ -501,8 +509,11 @@ class ConnectionLimit:
         return True
 
     def _choose_victim(self, pool: _Pool, address: str, held: int) -> Slot | None:
+        if pool is self._websockets:
+            # A newcomer waits instead of displacing the tabs of one user or household.
+            return pool.victim(max(held, FEW_CONNECTIONS - 1))
         victim = pool.victim(held)
-        if pool in (self._spare, self._websockets):
+        if pool is self._spare:
             return victim
         if pool is self._downloads:
             # The newest download has the least to lose.

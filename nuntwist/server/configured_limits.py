@@ -19,7 +19,7 @@ from nuntwist.server.memory_budget import MemoryBudget
 OPEN_FILES = 200
 """File descriptors that a node may need in addition to client connections."""
 RESERVE_PERCENT = 10
-"""A node that serves accounts allows this much more than its limit, except for WebSockets."""
+"""A node that serves accounts adds this part of its connection limit for HTTP requests."""
 SELECT_FILES = 1024
 """``FD_SETSIZE``: the ``select`` call, which Twisted uses on macOS, supports only file descriptors
 below this number."""

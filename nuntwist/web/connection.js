@@ -42,7 +42,8 @@ const PROBE_MS = 10_000;
 /** The back-off starts at FIRST_RETRY_MS, and doubles with each failure up to LAST_RETRY_MS. */
 const FIRST_RETRY_MS = 250;
 const LAST_RETRY_MS = 15_000;
-/** The limit at a full or busy node, whose refusals of a crowd could take all its time. */
+/** The longest back-off at a full or busy node, which could spend all its time on refusals. It
+ * applies only if the node has not named a delay. */
 const LAST_BUSY_RETRY_MS = 60_000;
 /** A node that cannot be reached is usually restarting, and connection attempts put no load on it.
  * So the back-off is capped at RESTART_RETRY_MS for the first RESTART_ATTEMPTS attempts, which take

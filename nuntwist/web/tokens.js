@@ -22,20 +22,20 @@ export class TokenSource {
 
   #getToken;
   #signal;
-  #onQueued;
+  #onFetched;
   /** When `getToken` has returned `given`, until a login uses that token. */
   #fetchedAt = -Infinity;
   /** The timeout of `getToken`, or the back-off of a renewal. @type {any} */
   #timer;
 
   /** @param {Settings} settings @param {AbortSignal} signal aborted when the session ends
-   * @param {(ms: number) => void} onQueued is told how long a token of `Accounts` has taken */
-  constructor({ token, getToken }, signal, onQueued) {
+   * @param {(ms: number) => void} onFetched is told how long a token of `Accounts` has taken */
+  constructor({ token, getToken }, signal, onFetched) {
     this.given = token;
     this.mayQueue = "mayQueue" in Object(getToken);
     this.#getToken = getToken;
     this.#signal = signal;
-    this.#onQueued = onQueued;
+    this.#onFetched = onFetched;
   }
 
   /** Whether a new socket can log in with `given`, without a call of `getToken`. */
@@ -65,7 +65,7 @@ export class TokenSource {
       Promise.resolve()
         .then(() => (this.#signal.aborted ? undefined : getToken?.()))
         .then((token) => {
-          if (this.mayQueue) this.#onQueued(performance.now() - began);
+          if (this.mayQueue) this.#onFetched(performance.now() - began);
           resolve(token);
         }, reject);
     });

@@ -185,7 +185,7 @@ class AccountsProxy:
         :param unparsed: the number of addresses whose requests for a first token are not parsed.
         :param is_full: whether the node would refuse the newcomer's WebSocket.
         """
-        if not (is_full or self._newcomers.is_too_long(unparsed)):
+        if not (self._newcomers.is_too_long(unparsed) or is_full):
             return None
         seconds = self._newcomers.book_retry()
         body = _error_body(seconds)

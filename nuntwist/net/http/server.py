@@ -50,7 +50,7 @@ from nuntwist.sessions.session import Session
 
 _JSON_UPGRADE: Final = re.compile(rb"GET /(?!v1/db/)(?:[^ ?]*/)?v1/ws[ ?]")
 """Matches a WebSocket upgrade request for the JSON dialect, which the HTTP port also accepts."""
-_PROBE: Final = re.compile(
+_HEALTH_CHECK: Final = re.compile(
     rb"(?:GET|HEAD) /(?:healthz|readyz) HTTP/1\.[01]\r\n(?:[^\r\n]{1,200}\r\n){0,30}\r\n"
 )
 """Matches a complete health check request, with room for the headers of a browser and a proxy."""
@@ -59,13 +59,13 @@ _FIRST_TOKEN: Final = re.compile(
 )
 """Matches a newcomer's request for a token. That of a renewal has a body."""
 _TOKEN: Final = b"POST /accounts/token "
-_HEAD_PROBES: Final = (b"HEAD /readyz ", b"HEAD /healthz ")
-_IMPATIENT: Final = (_TOKEN, *_HEAD_PROBES)
+_HEAD_CHECKS: Final = (b"HEAD /readyz ", b"HEAD /healthz ")
+_IMPATIENT: Final = (_TOKEN, *_HEAD_CHECKS)
 """The requests that pages give up and repeat. A node that is behind skips those whose client has
 left, or it might never reach one that is still awaited."""
-_BARE_REQUEST: Final = re.compile(
+_BODYLESS_KEEP_ALIVE: Final = re.compile(
     rb"[^\r\n]+ HTTP/1\.1\r\n"
-    rb"(?:(?!(?i:connection:(?! keep-alive\r)|transfer-encoding|content-length(?!: 0\r)))"
+    rb"(?:(?!(?i:\s|connection:(?! keep-alive\r)|transfer-encoding|content-length(?!: 0\r)))"
     rb"[^\r\n]+\r\n){0,50}\r\n"
 )
 """Matches a complete request that has no body, and after which its connection stays open."""
@@ -195,14 +195,14 @@ class HttpConnection(HTTPChannel):
             )
             self.refuse(b"400 Bad Request", NO_TLS + b"\n")
             return
-        if is_idle and data.startswith(_HEAD_PROBES) and self._answer_proxy_check(data):
+        if is_idle and data.startswith(_HEAD_CHECKS) and self._answer_proxy_check(data):
             return
         may_be_stale = is_idle and data.startswith(_IMPATIENT) and self._is_node_behind()
         if may_be_stale and abort_if_abandoned(self.transport):
             return
         if is_idle and _FIRST_TOKEN.match(data) and self._refuse_newcomer(data):
             return
-        if not self._has_begun and _PROBE.fullmatch(data):
+        if not self._has_begun and _HEALTH_CHECK.fullmatch(data):
             # Health checks bypass the scheduler, because a supervisor restarts a node that responds
             # late. Only the first request of a connection may bypass it, so a flood of health
             # checks is limited by the rate of accepting connections.
@@ -260,10 +260,11 @@ class HttpConnection(HTTPChannel):
 
     def _can_skip_parser(self, data: bytes) -> bool:
         """Whether the connection can go on after a response to this unparsed input. Such requests
-        bypass the scheduler. That is safe only behind a proxy, which spends more on each."""
+        bypass the scheduler. That is safe only behind a proxy: each request costs the proxy more
+        CPU time than this node, so a flood saturates the proxy first."""
         if not self._is_from_proxy or self._must_wait() or self.site.is_stopping:
             return False
-        return _BARE_REQUEST.fullmatch(data) is not None
+        return _BODYLESS_KEEP_ALIVE.fullmatch(data) is not None
 
     def _respond_unparsed(self, response: bytes) -> None:
         self._has_begun = True

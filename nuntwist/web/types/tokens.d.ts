@@ -9,8 +9,8 @@ export declare class TokenSource {
      * to which probes would add. */
     mayQueue: boolean;
     /** @param {Settings} settings @param {AbortSignal} signal aborted when the session ends
-     * @param {(ms: number) => void} onQueued is told how long a token of `Accounts` has taken */
-    constructor({ token, getToken }: Settings, signal: AbortSignal, onQueued: (ms: number) => void);
+     * @param {(ms: number) => void} onFetched is told how long a token of `Accounts` has taken */
+    constructor({ token, getToken }: Settings, signal: AbortSignal, onFetched: (ms: number) => void);
     /** Whether a new socket can log in with `given`, without a call of `getToken`. */
     get isFresh(): boolean;
     /** Keep a token for the next login. @param {Token} token */

@@ -16,7 +16,7 @@ from nuntwist.net.http.accounts_proxy import AccountsProxy
 from nuntwist.testing import MemoryNode, MemoryTransport
 
 PROXY = "192.0.2.1"
-LIMIT = 4
+LIMIT = 16
 PAGE = (
     "GET /v1/ws HTTP/1.1\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nOrigin: http://test\r\n"
     "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
@@ -96,5 +96,20 @@ def test_a_flood_gives_way_to_a_newcomer_but_a_back_end_does_not(site: Site) -> 
     site.send(99, FIRST_TOKEN)
     assert site.forwarded.called
     site.join(99)
-    assert [transport.aborted for transport in flood] == [True, False, False]
+    assert [transport for transport in flood if transport.aborted] == flood[:1]
     assert not back_end.aborted
+
+
+def test_a_newcomer_does_not_displace_the_pages_of_a_household(site: Site) -> None:
+    for number in range(LIMIT):
+        site.join(number % 2)
+    assert site.send(99, PAGE).value().endswith(TRY_AGAIN_LATER)
+
+
+def test_a_flood_of_requests_neither_evicts_a_hall_nor_stops_its_renewals(site: Site) -> None:
+    hall = [site.join(0) for _ in range(LIMIT)]
+    for number in range(1, 31):
+        site.send(number, RENEWAL[:-1])
+    site.send(0, RENEWAL)
+    assert site.forwarded.called
+    assert not any(page.aborted for page in hall)

@@ -220,6 +220,7 @@ def test_the_renewals_of_a_crowd_do_not_starve_a_client_that_was_active() -> Non
         ("10.0.0.2", b"", False),
         (PROXY, b"Connection: close\r\n", False),
         (PROXY, b"content-length: 01\r\n", False),
+        (PROXY, b"Content-Length: 0\r\n 5\r\n", False),
         (PROXY, b"Transfer-Encoding: chunked\r\n", False),
         (PROXY, b"\r\nGET / HTTP/1.1\r\n", False),
     ],
