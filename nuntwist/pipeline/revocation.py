@@ -37,6 +37,7 @@ from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.base.metrics import Counters
+from nuntwist.commit.scheduler import MANY_ADDRESSES, Scheduler
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
     ALL_USERS,
@@ -67,6 +68,8 @@ LEAST_RENEWAL_SECONDS: Final = 80.0
 """With this time for its renewal, a session outlasts a minute's outage of the token's issuer."""
 RENEWAL_SPREAD_SECONDS: Final = 30.0
 """The renewals of a crowd that came together are spread over at least this time."""
+LAST_WARNING_SECONDS: Final = 30.0
+"""An overloaded node postpones a warning, but leaves the client this time for its renewal."""
 OVERDUE_WARNING_SECONDS: Final = 1.0
 """A warning that is already due at the login waits this long, so that the watches begin first."""
 
@@ -100,6 +103,7 @@ class Access:
     _counters: Counters
     clock: IClock
     _random_bytes: Callable[[int], bytes]
+    _scheduler: Scheduler
 
     _logger = Logger()
 
@@ -365,9 +369,11 @@ class Access:
         if not session.speaks_json:
             return expires - min(self._limits.token_warning, left / 2.0)
         lifetime = left if issued is None else max(left, expires - issued)
-        jitter = int.from_bytes(self._random_bytes(2)) / 0xFFFF
         earliest = now + min(OVERDUE_WARNING_SECONDS, left / 2.0)
-        return max(earliest, expires - renewal_seconds(lifetime, jitter))
+        return max(earliest, expires - renewal_seconds(lifetime, self._jitter()))
+
+    def _jitter(self) -> float:
+        return int.from_bytes(self._random_bytes(2)) / 0xFFFF
 
     def _wait(self, session: Session, database: StoredDatabase, signed: SignedToken) -> None:
         until = signed.expires if signed.warn_at is None else signed.warn_at
@@ -386,14 +392,27 @@ class Access:
             self._expire(session, database)
             return
         if signed.warn_at is not None and signed.warn_at <= now:
-            signed.warn_at = None
-            left = math.ceil(signed.expires - now)
-            if session.identity.can_pause and session.output.held:
-                # The held output may wait for the end of an outage, and so outlast the token.
-                self._batches.send_notice_now((session,), TokenExpiring(left))
-            else:
-                self._batches.send_notice(session, TokenExpiring(left))
+            self._warn(session, signed, now)
         self._wait(session, database, signed)
+
+    def _warn(self, session: Session, signed: SignedToken, now: float) -> None:
+        """Send ``token-expiring``, or postpone it while a crowd waits for this node. In the queue,
+        the renewal would hold a connection, time out, and be repeated."""
+        left = signed.expires - now
+        slack = left - LAST_WARNING_SECONDS
+        scheduler = self._scheduler
+        is_behind = scheduler.is_overloaded and scheduler.waiting_addresses > MANY_ADDRESSES
+        if is_behind and session.speaks_json and slack > 1.0:
+            # The tokens that expire first are tried again most often.
+            signed.warn_at = now + max(1.0, self._jitter() * slack / 2)
+            return
+        signed.warn_at = None
+        notice = TokenExpiring(math.ceil(left))
+        if session.identity.can_pause and session.output.held:
+            # The held output may wait for the end of an outage, and so outlast the token.
+            self._batches.send_notice_now((session,), notice)
+        else:
+            self._batches.send_notice(session, notice)
 
     def _expire(self, session: Session, database: StoredDatabase) -> None:
         self._counters.tokens_expired += 1

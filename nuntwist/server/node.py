@@ -288,6 +288,7 @@ class Node:
             self.counters,
             self.clock,
             self.secrets.random_bytes,
+            self.pipeline.scheduler,
         )
         self.login_throttle = LoginThrottle(self.limits.failed_logins, self.clock)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from nuntwist.commit.scheduler import Scheduler
 from nuntwist.pipeline.revocation import renewal_seconds
 from nuntwist.testing import PageConnection
 from tests.support.memory_nodes.rules import BOARDS, Site
@@ -51,3 +52,20 @@ def test_an_old_token_gets_an_immediate_warning_only_at_the_first_login() -> Non
     log_in(page, NOW - 230, NOW + 70)
     node.clock.advance(34)
     assert warnings_of(page) == [69]
+
+
+@pytest.mark.parametrize(
+    ("addresses", "calm_at", "least", "most"),
+    [(30, 300, 80, 110), (100, 230, 38, 70), (100, 300, 30, 31)],
+)
+def test_a_waiting_crowd_postpones_the_warning_but_a_flood_does_not(
+    monkeypatch: pytest.MonkeyPatch, addresses: int, calm_at: int, least: int, most: int
+) -> None:
+    node = Site(BOARDS).node
+    page = log_in(node.page(), NOW, NOW + 300)
+    monkeypatch.setattr(Scheduler, "waiting_addresses", addresses)
+    for second in range(299):
+        monkeypatch.setattr(Scheduler, "is_overloaded", second < calm_at)
+        node.clock.advance(1)
+    (left,) = warnings_of(page)
+    assert least <= left <= most
