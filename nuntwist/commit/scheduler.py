@@ -105,6 +105,8 @@ OVERLOAD_SECONDS: Final = 1.0
 delayed on purpose, for using much CPU time, do not count."""
 CALM_SECONDS: Final = 30.0
 """An overload has ended when no task has waited too long for this many seconds."""
+RENEWALS_FIRST_SECONDS: Final = 10.0
+"""For this long after a renewal of a token was postponed, no newcomer gets a token."""
 LASTING_SECONDS: Final = 60.0
 """An overload is logged as a warning after this time. A crowd's arrival causes a shorter one."""
 _logger = Logger()
@@ -192,6 +194,7 @@ class Scheduler:
         self._overloaded_at = -math.inf  # When an overload was last noticed.
         self._warn_of_overload_at = math.inf
         self._handshakes_first_until = -math.inf
+        self._renewals_first_until = -math.inf
         self._were_visitors_skipped = False
         self._is_unpausing = False
         self._is_serving_peers = False
@@ -245,6 +248,15 @@ class Scheduler:
     def is_overloaded(self) -> bool:
         """Whether ordinary requests have recently waited for over ``OVERLOAD_SECONDS``."""
         return self.seconds() < self._overloaded_at + CALM_SECONDS
+
+    @property
+    def is_behind_with_renewals(self) -> bool:
+        """Whether the node has as many signed-in pages as it can keep online."""
+        return self.seconds() < self._renewals_first_until
+
+    def note_postponed_renewal(self) -> None:
+        """Record that there was no time for the renewal of a token."""
+        self._renewals_first_until = self.seconds() + RENEWALS_FIRST_SECONDS
 
     # -- accounts ------------------------------------------------------------------------------
 

@@ -405,6 +405,7 @@ class Access:
         if is_behind and session.speaks_json and slack > 1.0:
             # The tokens that expire first are tried again most often.
             signed.warn_at = now + max(1.0, self._jitter() * slack / 2)
+            scheduler.note_postponed_renewal()
             return
         signed.warn_at = None
         notice = TokenExpiring(math.ceil(left))

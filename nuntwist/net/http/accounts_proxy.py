@@ -178,14 +178,14 @@ class AccountsProxy:
         finished.addErrback(lambda _: forwarded.cancel())
         return NOT_DONE_YET
 
-    def early_refusal(self, unparsed: int, is_full: bool) -> bytes | None:
+    def early_refusal(self, unparsed: int, is_at_capacity: bool) -> bytes | None:
         """Return the whole response for a newcomer who has to come back, and otherwise None.
         It is sent without parsing the request, so that a crowd can be refused cheaply.
 
         :param unparsed: the number of addresses whose requests for a first token are not parsed.
-        :param is_full: whether the node would refuse the newcomer's WebSocket.
+        :param is_at_capacity: whether the node has no connection or time for another page.
         """
-        if not (self._newcomers.is_too_long(unparsed) or is_full):
+        if not (self._newcomers.is_too_long(unparsed) or is_at_capacity):
             return None
         seconds = self._newcomers.book_retry()
         body = _error_body(seconds)

@@ -106,9 +106,9 @@ class HttpResource(Resource):
         self._accounts = accounts
         self._route_hosts = Origins(route_hosts, local_only=bool(route_hosts))
 
-    def early_refusal(self, unparsed: int, is_full: bool) -> bytes | None:
+    def early_refusal(self, unparsed: int, is_at_capacity: bool) -> bytes | None:
         """Call ``AccountsProxy.early_refusal``, if this node has that proxy."""
-        return self._accounts.early_refusal(unparsed, is_full) if self._accounts else None
+        return self._accounts.early_refusal(unparsed, is_at_capacity) if self._accounts else None
 
     def route_limit(self, method: bytes, target: bytes) -> int | None:
         """Return the maximum body size of an upload's chunk, of a request for accounts, or of the

@@ -248,7 +248,9 @@ class HttpConnection(HTTPChannel):
         """Refuse a first token if the node is busy or full; return whether it was refused."""
         peer = self._policy.peer_in(self.transport, data)
         is_full = not self._policy.connections.has_room_for_websocket(peer)
-        refusal = self.site.early_refusal(self.site.pipeline.scheduler.waiting_newcomers, is_full)
+        scheduler = self.site.pipeline.scheduler
+        is_at_capacity = is_full or scheduler.is_behind_with_renewals
+        refusal = self.site.early_refusal(scheduler.waiting_newcomers, is_at_capacity)
         if refusal is None:
             return False
         self._policy.report("refused_connections" if is_full else "overload_refused", peer)

@@ -64,8 +64,11 @@ def test_a_waiting_crowd_postpones_the_warning_but_a_flood_does_not(
     node = Site(BOARDS).node
     page = log_in(node.page(), NOW, NOW + 300)
     monkeypatch.setattr(Scheduler, "waiting_addresses", addresses)
+    was_behind = False
     for second in range(299):
         monkeypatch.setattr(Scheduler, "is_overloaded", second < calm_at)
         node.clock.advance(1)
+        was_behind |= node.node.pipeline.scheduler.is_behind_with_renewals
+    assert was_behind == (addresses > 30)
     (left,) = warnings_of(page)
     assert least <= left <= most

@@ -305,3 +305,10 @@ def test_a_long_queue_that_moves_fast_refuses_nobody(site: Site) -> None:
         if number >= 90:
             site.respond(OK)
             site.node.clock.advance(0.05)
+
+
+def test_newcomers_are_refused_for_a_while_after_a_renewal_was_postponed(site: Site) -> None:
+    site.node.node.pipeline.scheduler.note_postponed_renewal()
+    assert b"retry_after_ms" in site.ask(1).taken()
+    site.node.clock.advance(10)
+    assert not site.ask(1).taken()
