@@ -31,7 +31,31 @@ _NODE_PROGRAM: Final = "from twisted.scripts.twistd import run; run()"
 _VITE_FILE: Final = Path(__file__).with_name("dev_vite.mjs")
 
 
-class NodeProcess:
+class _DevProcess:
+    """A child process, which a subclass starts."""
+
+    _child: subprocess.Popen[str] | None = None
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process has been started and has not exited."""
+        return self._child is not None and self._child.poll() is None
+
+    def stop(self) -> None:
+        """Stop the process if it runs, and kill it unless it exits in time."""
+        if self._child is None:
+            return
+        self._child.terminate()
+        try:
+            self._child.wait(STOP_SECONDS)
+        except subprocess.TimeoutExpired:
+            self._child.kill()
+            self._child.wait()
+        if self._child.stdin is not None:
+            self._child.stdin.close()
+
+
+class NodeProcess(_DevProcess):
     """A node that serves an application.
 
     :param folder: the absolute path of the application.
@@ -45,13 +69,7 @@ class NodeProcess:
         self._folder = folder
         self._database = database
         self._hidden_lines = hidden_lines
-        self._child: subprocess.Popen[str] | None = None
         self._relay: threading.Thread | None = None
-
-    @property
-    def is_running(self) -> bool:
-        """Whether the node has been started and has not exited."""
-        return self._child is not None and self._child.poll() is None
 
     @property
     def was_stuck(self) -> bool:
@@ -91,15 +109,14 @@ class NodeProcess:
 
     def stop(self) -> None:
         """Stop the node if it runs, and kill it unless it exits in time."""
-        if self._child is not None:
-            _stop(self._child)
+        super().stop()
         if self._relay is not None:
             # Wait only briefly for the rest of the log, because a subprocess of the application may
             # keep the node's stderr pipe open.
             self._relay.join(LOG_SECONDS)
 
 
-class AccountsProcess:
+class AccountsProcess(_DevProcess):
     """The accounts server, on a free loopback port.
 
     :param folder: the absolute path of the application.
@@ -112,7 +129,6 @@ class AccountsProcess:
             self._address = probe.getsockname()
         address = f"127.0.0.1:{self._address[1]}"
         self.url = f"http://{address}"
-        self._child: subprocess.Popen[str] | None = None
         self._variables: dict[str, str] = {}
         self._environment = {
             "NUN_APP": str(folder),
@@ -120,11 +136,6 @@ class AccountsProcess:
             "ACCOUNTS_DATABASE": database,
             "ACCOUNTS_NODE": node_url,
         }
-
-    @property
-    def is_running(self) -> bool:
-        """Whether the server has been started and has not exited."""
-        return self._child is not None and self._child.poll() is None
 
     def ensure_running(self, variables: dict[str, str]) -> None:
         """Start the server with an environment, or restart it if that has changed.
@@ -160,11 +171,6 @@ class AccountsProcess:
         with socket.socket() as probe:
             return probe.connect_ex(self._address) == 0
 
-    def stop(self) -> None:
-        """Stop the server if it runs, and wait for it to exit."""
-        if self._child is not None:
-            _stop(self._child)
-
 
 def _relay_log(child: subprocess.Popen[str], hidden_lines: re.Pattern[str]) -> None:
     """Print a node's log, without the hidden lines, until it ends."""
@@ -175,18 +181,7 @@ def _relay_log(child: subprocess.Popen[str], hidden_lines: re.Pattern[str]) -> N
                 remark(line.rstrip().replace("NUN_HTTP_ADDR", "--port"))
 
 
-def _stop(child: subprocess.Popen[str]) -> None:
-    child.terminate()
-    try:
-        child.wait(STOP_SECONDS)
-    except subprocess.TimeoutExpired:
-        child.kill()
-        child.wait()
-    if child.stdin is not None:
-        child.stdin.close()
-
-
-class PageServer:
+class PageServer(_DevProcess):
     """Vite, if the project uses it. It forwards ``/v1/`` and the routes to the node.
 
     :param node_url: the node's URL, which Vite gets in ``NUN_URL``.
@@ -197,7 +192,6 @@ class PageServer:
         self._lan_url = lan_url
         self._folder = folder
         self._node_url = node_url
-        self._child: subprocess.Popen[str] | None = None
 
     def start(self) -> None:
         """Print the URL of the application, or start Vite, which prints its own."""
@@ -228,8 +222,3 @@ class PageServer:
             # If Vite has exited, it has printed the reason.
             with suppress(BrokenPipeError):
                 os.write(self._child.stdin.fileno(), json.dumps(paths).encode() + b"\n")
-
-    def stop(self) -> None:
-        """Stop Vite if it runs, and wait for it to exit."""
-        if self._child is not None:
-            _stop(self._child)
