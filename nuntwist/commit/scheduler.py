@@ -34,7 +34,7 @@ task, waiting handshakes have priority for a time that is proportional to the le
 from __future__ import annotations
 
 import math
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
@@ -47,6 +47,7 @@ from twisted.logger import Logger
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
+from nuntwist.base.recent import Recent
 from nuntwist.commit.fair_queue import FairQueue
 from nuntwist.sessions.cpu_usage import (
     HALF_LIFE,
@@ -170,7 +171,7 @@ class Scheduler:
         self._visitors = FairQueue()
         self._handshakes = FairQueue()
         self._tasks_since_handshake = 0
-        self._back_end_addresses: OrderedDict[str, None] = OrderedDict()
+        self._back_end_addresses = Recent[str, None](BACK_END_ADDRESSES)
         self._slices = Cooperator(
             terminationPredicateFactory=lambda: lambda: True,
             scheduler=lambda call: clock.callLater(0.0, call),
@@ -276,7 +277,7 @@ class Scheduler:
             return
         if principal.admin or (database is not None and not principal.is_visitor):
             session.identity.charge_to(None)
-            self._remember_back_end(session.identity.address)
+            self._back_end_addresses[session.identity.address] = None
         elif database is None:
             session.identity.charge_to(self.accounts.of(session.identity.address))
         else:
@@ -291,12 +292,6 @@ class Scheduler:
             and database is not None
         ):
             self._charged_account = session.identity.account
-
-    def _remember_back_end(self, address: str) -> None:
-        self._back_end_addresses[address] = None
-        self._back_end_addresses.move_to_end(address)
-        if len(self._back_end_addresses) > BACK_END_ADDRESSES:
-            self._back_end_addresses.popitem(last=False)
 
     def is_heavy(self, account: CpuAccount | None) -> bool:
         """Whether an account has recently used so much CPU time that it must yield to others."""

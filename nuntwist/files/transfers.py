@@ -5,7 +5,6 @@ A call handles one chunk that is in memory, so no thread ever waits for a client
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -18,6 +17,7 @@ from nuntwist.base.fair_limiter import FairLimiter
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
+from nuntwist.base.recent import Recent
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import CANCELLED, CHECKSUM_PENDING, FileRecord
 from nuntwist.errors import (
@@ -64,7 +64,7 @@ class FileTransfers(NodePart):
         self._counters = counters
         self._throttle = LogThrottle()
         self._refusal = ""
-        self._checksums: OrderedDict[str, Checksum] = OrderedDict()
+        self._checksums = Recent[str, Checksum](MAX_CACHED_CHECKSUMS)
 
     def refuse_uploads(self, reason: str) -> None:
         """Store no more chunks, because this node's store must not be used."""
@@ -150,10 +150,8 @@ class FileTransfers(NodePart):
         while checksum.length < size:
             checksum = await self._run(address, partial(extend, checksum), is_admitted=True)
             # A concurrent request may have got further.
-            checksum = max(checksum, cache.pop(file_id, checksum))
+            checksum = max(checksum, cache.get(file_id, checksum))
             cache[file_id] = checksum
-            if len(cache) > MAX_CACHED_CHECKSUMS:
-                del cache[next(iter(cache))]
         return checksum.text
 
     def verify(self, file_id: str, record: FileRecord, checksum: Checksum) -> None:

@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 import twisted
 from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
+from nuntwist.base.recent import Recent
 from nuntwist.errors import shorten
 from nuntwist.protocol.calls.results import FunctionError
 
@@ -54,9 +55,9 @@ class RecentErrors:
         self._counters.functions[database, kind, name].errors += 1
         frames = _frames_of(failure)
         type_name = type(failure.value).__name__
-        errors = self._errors.setdefault((database, kind, name), {})
+        errors = self._errors.setdefault((database, kind, name), Recent(SAVED_OF_FUNCTION))
         identity = type_name, *frames
-        earlier = errors.pop(identity, None)
+        earlier = errors.get(identity)
         errors[identity] = FunctionError(
             name=name,
             kind=kind,
@@ -65,8 +66,6 @@ class RecentErrors:
             message=_clipped(f"{type_name}: {failure.getErrorMessage()}".removesuffix(": ")),
             traceback=earlier.traceback if earlier else _format(frames),
         )
-        if len(errors) > SAVED_OF_FUNCTION:
-            del errors[next(iter(errors))]
 
     def of(self, database: bytes) -> list[FunctionError]:
         """Return the latest errors of a database's application, newest first."""

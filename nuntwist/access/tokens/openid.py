@@ -40,6 +40,7 @@ from nuntwist.access.tokens.verifier import (
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.metrics import Counters
+from nuntwist.base.recent import Recent
 from nuntwist.errors import CommandError, Error, ErrorKind
 
 Fetch = Callable[[str], Deferred[bytes]]
@@ -268,7 +269,7 @@ class ProviderKeys(NodePart):
         self._fetch = fetch
         self._clock = clock
         self._counters = counters
-        self._cache: dict[tuple[tuple[str, ...], str | None], _Cached] = {}
+        self._cache = Recent[tuple[tuple[str, ...], str | None], _Cached](MAX_PROVIDERS)
         self._fetches: set[Deferred[list[Key]]] = set()
         self._is_stopped = False
 
@@ -338,9 +339,7 @@ class ProviderKeys(NodePart):
     def _cached(self, provider: Provider) -> _Cached:
         # The cache key includes jwks_uri, as two databases may give one issuer different key URLs.
         name = provider.issuers, provider.jwks_uri
-        cached = self._cache[name] = self._cache.pop(name, _Cached())
-        if len(self._cache) > MAX_PROVIDERS:
-            del self._cache[next(iter(self._cache))]
+        cached = self._cache[name] = self._cache.get(name, _Cached())
         return cached
 
     def _unchecked(self, token: Token, cached: _Cached) -> CommandError:

@@ -25,6 +25,7 @@ from typing import Final
 
 from nuntwist.base.addresses import node_address
 from nuntwist.base.clock import IClock
+from nuntwist.base.recent import Recent
 
 SILENT_TIMEOUTS: Final = 0.5
 """The primary counts a node as unreachable when it is silent for this many election timeouts."""
@@ -166,7 +167,7 @@ class Heartbeats:
     def __init__(self, timeout: float, clock: IClock) -> None:
         self._timeout = timeout
         self._clock = clock
-        self._candidates: dict[str, None] = {}
+        self._candidates = Recent[str, None](MAX_CANDIDATES)
         self._epoch = 0  # The epoch at the last check.
         self._reach = 0  # How many nodes were heard at the last check.
         self._misses_candidate = False
@@ -181,8 +182,6 @@ class Heartbeats:
     def note_candidate(self, address: str) -> None:
         """Remember the address of another node that could become primary."""
         self._candidates[address] = None
-        if len(self._candidates) > MAX_CANDIDATES:
-            del self._candidates[next(iter(self._candidates))]
 
     def is_due(self, epoch: int, heard: set[str], appended_at: float) -> bool:
         """Record which nodes the primary hears from, and return whether a heartbeat is due.

@@ -19,6 +19,7 @@ from nuntwist.access.policy import Action
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_throttle import LogThrottle
+from nuntwist.base.recent import Recent
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import SIGNED
 from nuntwist.database.queries.query import IndexQuery
@@ -71,7 +72,7 @@ class Refusals:
     catalogue: Catalogue
     clock: IClock
     # The count and the latest time of each refusal, with the most recent refusal last.
-    _latest: dict[Refusal, tuple[int, float]] = field(default_factory=dict)
+    _latest: dict[Refusal, tuple[int, float]] = field(default_factory=lambda: Recent(MAX_REFUSALS))
     _throttle: LogThrottle = field(default_factory=LogThrottle)
 
     @operation(Needs.ADMIN, reads=False)
@@ -120,10 +121,8 @@ class Refusals:
             template=None if template is None else str(template),
             action=None if action is None else str(action),
         )
-        count, _ = self._latest.pop(refusal, (0, 0.0))
+        count, _ = self._latest.get(refusal, (0, 0.0))
         self._latest[refusal] = count + 1, self.clock.wall()
-        if len(self._latest) > MAX_REFUSALS:
-            del self._latest[next(iter(self._latest))]
         if error.kind in _LIMIT_KINDS and (is_login or principal.is_visitor):
             self._log_limit(refusal, error)
 
