@@ -12,16 +12,16 @@ docs/reference/plugins.md has examples.
 """
 
 from nuntwist.access.policy import Principal
-from nuntwist.app.plugins.commands import Command
-from nuntwist.app.transactions.context import Context
 from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.kinds import BullyElection
 from nuntwist.cluster.bully.election.voter import Voter
+from nuntwist.operations.context.context import Context
 from nuntwist.operations.plugin_types import (
     Changes,
     ProposedWrite,
     Refused,
 )
+from nuntwist.operations.plugins.commands import Command
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage

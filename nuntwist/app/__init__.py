@@ -4,13 +4,11 @@ An *application* is the server code of one database. docs/guide/functions.md has
 
 - ``application``    ``App``, whose decorators declare the functions
 - ``loading``        imports ``functions.py``
-- ``signatures/``    checks arguments and filters results by a function's type hints
 - ``transactions/``  functions that clients call, and their ``Context``
 - ``queries/``       functions whose results clients read or watch, and their ``QueryContext``
 - ``jobs/``          background jobs: scheduling, retries and cron
 - ``routes/``        HTTP routes, such as webhooks
 - ``execution/``     what jobs and routes share: the fair queue, the threads and their ``db``
-- ``plugins/``       the commands and the change listeners of plugins
 
 Read ``application`` first, then ``transactions/``.
 
@@ -25,10 +23,10 @@ from nuntwist.app.execution.database import Database
 from nuntwist.app.queries.context import QueryContext
 from nuntwist.app.queries.pages import PageRequest, ResultPage
 from nuntwist.app.routes.messages import Request, Response
-from nuntwist.app.signatures.arguments import Id
-from nuntwist.app.transactions.context import Context
-from nuntwist.app.transactions.read_context import ReadContext
+from nuntwist.operations.context.context import Context
+from nuntwist.operations.context.read_context import ReadContext
 from nuntwist.operations.plugin_types import Refused
+from nuntwist.signatures.arguments import Id
 
 if TYPE_CHECKING:
     from nuntwist.app.execution.async_database import JobDatabase

@@ -9,13 +9,13 @@ from typing import Any, Final, TypeVar, Unpack, overload
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 
-from nuntwist.app.jobs.definitions import Job, JobOptions
 from nuntwist.app.queries.definitions import QueryFunction
 from nuntwist.app.routes.definitions import Route, RouteOptions
 from nuntwist.app.routes.messages import Response
-from nuntwist.app.signatures.function import Function
 from nuntwist.client.calls.arguments import check_fields
 from nuntwist.interfaces import IApplication
+from nuntwist.jobs.definitions import Job, JobOptions
+from nuntwist.signatures.function import Function
 
 DEFAULT_DATABASE: Final = "app"
 _Transaction = TypeVar("_Transaction", bound=Callable[..., Any])

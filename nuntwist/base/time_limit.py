@@ -77,9 +77,9 @@ _TYPE_CHECKS: Final = (
     "nuntwist.client.values:decode",
     "nuntwist.client.values.integers:",
     "nuntwist.client.values.models:",
-    "nuntwist.app.signatures.argument_limits:",
-    "nuntwist.app.signatures.arguments:",
-    "nuntwist.app.signatures.results:",
+    "nuntwist.signatures.argument_limits:",
+    "nuntwist.signatures.arguments:",
+    "nuntwist.signatures.results:",
 )
 """The code that checks values against an application's type hints, as prefixes of
 ``module:function``. A hint can have a regular expression that never ends, and that runs without a

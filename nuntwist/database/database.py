@@ -70,7 +70,7 @@ RECOUNT_KEY = b"$$recount"
 """This key exists while the fields that count other keys (``counts`` in the rules) are being
 recomputed, so that a new primary knows to restart that job."""
 JOB_PREFIX = b"$$job_"
-"""Prefix of the stored jobs of an application (:mod:`nuntwist.app.jobs.records`)."""
+"""Prefix of the stored jobs of an application (:mod:`nuntwist.jobs.records`)."""
 JOBS_HELD_KEY = b"$$jobs_held"
 """A restore sets this key. Jobs that were stored before it (at a lower log index) do not run until
 the admin releases them, because they may already have run since the backup was made."""

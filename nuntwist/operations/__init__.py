@@ -17,6 +17,8 @@ operation declares ``sets_index`` or ``reads=False``.
 - ``presence``            named sessions, and the removal of their ephemeral keys
 - ``key_expiry``          removes expired keys, and the ephemeral keys of ended sessions
 - ``admin/``              databases, users, rules, backups, links, the status, the replica set
+- ``plugins/``            runs the commands and the change listeners of plugins
+- ``context/``            the ``Context`` of those commands, and of transactions
 - ``plugin_types``        the types of validators and listeners
 - ``in_process/``         database access for plugins and for the program that embeds a node
 - ``recent_errors``       the latest exceptions of an application's code, for the console

@@ -91,7 +91,7 @@ class ClientPorts:
             self._websocket,
             node.links.reports,
             host=lambda: host_metrics(config.dbs_dir, self.certificates.expiries()),
-            jobs=node.jobs.summaries,
+            jobs=node.job_oversight.summaries,
             why_not_ready=why_not_ready,
             public_id=node.info.public_id,
         )

@@ -21,8 +21,6 @@ from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.app.execution.executor import Executor
 from nuntwist.app.execution.threads import Threads, no_threads
 from nuntwist.app.jobs.operations import Jobs
-from nuntwist.app.plugins.change_listeners import Listening
-from nuntwist.app.plugins.commands import PluginCommands
 from nuntwist.app.queries.calls import Queries
 from nuntwist.app.routes.runner import Routes
 from nuntwist.app.transactions.calls import Functions
@@ -51,6 +49,7 @@ from nuntwist.interfaces import (
     IStorage,
     IWriteValidator,
 )
+from nuntwist.jobs.oversight import JobOversight
 from nuntwist.links import dialer
 from nuntwist.links.exchange import LinkParts
 from nuntwist.links.service import Links
@@ -74,6 +73,8 @@ from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.in_process.local_session import NodeSession
 from nuntwist.operations.key_expiry import Expiry
 from nuntwist.operations.logins import Logins
+from nuntwist.operations.plugins.change_listeners import Listening
+from nuntwist.operations.plugins.commands import PluginCommands
 from nuntwist.operations.presence import Presence
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.uploads import FileOperations
@@ -127,6 +128,7 @@ class Node:
     :param first_transfer: the number of the first backup, and of the first restore. It should be
         random, so that a chunk that reaches the wrong node is not taken for another transfer's.
     :raise StartError: if a plugin is declared wrongly.
+    :ivar apps: the plugins that declare functions, by the name of their database.
     :ivar parts: receive each event of the lifecycle, in this order.
     :ivar replica_set: the status of its replica set; :mod:`nuntwist.server.replicas` assigns it
         after recovery.
@@ -171,6 +173,7 @@ class Node:
         self.secrets = secrets
         self.clock = clock
         self.plugins = plugins
+        self.apps = {app.name.encode(): app for app in filter(IApplication.providedBy, plugins)}
         self._is_new = is_new
         self._replaced: frozenset[bytes] = frozenset()
         self.is_worker = is_worker
@@ -221,6 +224,7 @@ class Node:
         return [
             # The application's code stops before the sessions that it uses.
             *(() if is_worker else self._listening),
+            self.job_oversight,
             self.jobs,
             self.routes,
             self.local_requests,
@@ -351,7 +355,8 @@ class Node:
         )
 
     def _add_monitoring(self) -> None:
-        """Build the parts that record the load and the refused requests for the admin."""
+        """Build the parts that report the load, refused requests and stored jobs."""
+        self.job_oversight = JobOversight(self.apps, self.catalogue, self.pipeline)
         self.sampler = Sampler(self.pipeline, self.clock)
         self.refusals = Refusals(self.catalogue, self.clock)
         self.pipeline.batches.error_listeners.append(self.refusals.record)
@@ -414,6 +419,7 @@ class Node:
             for name in self.functions.apps
         }
         self.jobs = Jobs(
+            oversight=self.job_oversight,
             info=self.info,
             apps=self.functions.apps,
             writer=self.writer,
@@ -526,9 +532,7 @@ class Node:
             self.functions,
             Queries(self.functions, reads, watches, self.plugin_calls, self.refusals),
         )
-        commands = PluginCommands(
-            self.registry, reads, self.writer, self.plugin_calls, self.functions.apps
-        )
+        commands = PluginCommands(self.registry, reads, self.writer, self.plugin_calls, self.apps)
         for provider in filter(ICommandProvider.providedBy, self.plugins):
             commands.add(provider)
 
@@ -563,7 +567,7 @@ class Node:
         """
         # A node that starts from a bucket must see all its jobs, to put them on hold.
         self._replaced = frozenset() if self._is_new else replaced
-        self.parts = [self.jobs, self.archives, self.snapshots, self.indexes, self.files]
+        self.parts = [self.job_oversight, self.archives, self.snapshots, self.indexes, self.files]
         # Restored entries would start the timers of these parts.
         for part in (self.sweeper, self.expiry, self.response_expiry, self.presence):
             part.stop()
@@ -584,7 +588,7 @@ class Node:
             committed = recovery.applied
             self.snapshots.after_recovery()
             if self._is_new and self.oplog.count == 0:
-                self.jobs.note_restore(recovery.applied)
+                self.job_oversight.note_restore(recovery.applied)
         else:
             # The copy of the data that the primary sent (a full sync) may include uncommitted
             # entries, so take the commit index from the log.

@@ -10,9 +10,9 @@ from typing import Any, Final
 from twisted.logger import Logger
 from twisted.plugin import getPlugins
 
-from nuntwist.app.plugins.commands import Command
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IApplication, IChangeListener, ICommandProvider, IWriteValidator
+from nuntwist.operations.plugins.commands import Command
 
 _logger = Logger()
 INTERFACES: Final = (ICommandProvider, IWriteValidator, IChangeListener, IApplication)

@@ -385,7 +385,7 @@ class MemoryNode:
             self.lines,
             self.frames,
             self.node.links.reports,
-            jobs=self.node.jobs.summaries,
+            jobs=self.node.job_oversight.summaries,
         )
         resource = HttpResource(
             pipeline,

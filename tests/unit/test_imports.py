@@ -19,7 +19,7 @@ PACKAGE = ROOT / "nuntwist"
 BASE = {"", "base", "errors", "interfaces", "settings", "config"}
 PURE = BASE | {"database", "access", "protocol"}
 PIPELINE = PURE | {"sessions", "commit", "watches", "pipeline"}
-OPERATIONS = PIPELINE | {"client", "files", "links", "storage", "operations"}
+OPERATIONS = PIPELINE | {"client", "files", "links", "storage", "signatures", "jobs", "operations"}
 TOP = OPERATIONS | {"net", "cluster", "server", "app"}
 
 MAY_IMPORT = {
@@ -38,8 +38,10 @@ MAY_IMPORT = {
     "storage": PIPELINE,
     "files": PIPELINE | {"storage"},
     "links": PIPELINE | {"storage", "client"},
+    "signatures": PURE | {"client"},
+    "jobs": PIPELINE | {"storage", "client", "signatures"},
     "operations": OPERATIONS,
-    "net": PIPELINE | {"operations", "app", "files"},
+    "net": PIPELINE | {"operations", "app", "files", "jobs"},
     "cluster": PIPELINE | {"storage", "net"},
     "web": set(),
     "accounts": {"base", "errors"},

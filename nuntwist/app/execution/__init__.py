@@ -2,7 +2,6 @@
 
 - ``database``         the ``db`` that a job or a route gets
 - ``async_database``   the ``db`` of an ``async`` job
-- ``queue``            chooses the job that starts next
 - ``scheduling``       ``db.schedule`` and ``db.cancel``
 - ``executor``         the interface for running plain ``def`` functions
 - ``threads``          the executor inside the node; ``server/app_process`` has the other one

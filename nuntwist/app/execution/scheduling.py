@@ -9,12 +9,12 @@ from typing import TypeAlias, Unpack
 
 from msgspec import Raw, json
 
-from nuntwist.app.signatures.function import Function
 from nuntwist.client import database
 from nuntwist.client.calls.arguments import checked_methods
 from nuntwist.client.calls.options import Timed
 from nuntwist.client.values.unset import encode_arguments
 from nuntwist.errors import CommandError
+from nuntwist.signatures.function import Function
 
 JobReference: TypeAlias = Callable[..., object] | str
 JobArguments: TypeAlias = Mapping[str, object] | None

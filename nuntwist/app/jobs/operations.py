@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Mapping
 from heapq import nsmallest
 from itertools import islice
@@ -14,18 +13,8 @@ from twisted.logger import Logger
 
 from nuntwist.app.application import App
 from nuntwist.app.execution.executor import Executor
-from nuntwist.app.jobs import records
-from nuntwist.app.jobs.inspection import (
-    JobSummary,
-    Mismatch,
-    find_mismatches,
-    jobs_by_state,
-    state_of,
-    summarize,
-)
 from nuntwist.app.jobs.outcomes import Outcomes
 from nuntwist.app.jobs.runner import Isolation, Runner
-from nuntwist.app.signatures.function import Function
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.metrics import NodeInfo
@@ -33,6 +22,12 @@ from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import JOB_PREFIX, StoredDatabase
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.errors import CommandError, ErrorKind, counted, shorten
+from nuntwist.jobs import records
+from nuntwist.jobs.inspection import (
+    jobs_by_state,
+    state_of,
+)
+from nuntwist.jobs.oversight import JobOversight
 from nuntwist.operations.common import selected, shown
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.writes.validators import PluginCalls
@@ -47,7 +42,7 @@ from nuntwist.protocol.calls.results import (
     Written,
 )
 from nuntwist.sessions.session import Session
-from nuntwist.storage.backups.restore import hold_jobs
+from nuntwist.signatures.function import Function
 
 LISTED: Final = 100
 """The maximum number of jobs in one response to the ``jobs`` operation."""
@@ -59,9 +54,6 @@ SHOWN_ARGUMENTS: Final = 1_000
 GRACE_SECONDS: Final = 5.0
 """How long a graceful shutdown waits for running jobs, in seconds."""
 CHECK_SECONDS: Final = 0.02
-LOGGED_MISMATCHES: Final = 20
-"""A new primary warns about stored jobs that it cannot run. This is the maximum number of distinct
-reasons that it logs for each database."""
 _logger = Logger()
 
 
@@ -82,10 +74,11 @@ class Jobs(NodePart):
         executors: Mapping[bytes, Executor],
         info: NodeInfo,
         scheduler: Scheduler,
+        oversight: JobOversight,
     ) -> None:
         self._apps = apps
         self._writer = writer
-        self._scheduler = scheduler
+        self._oversight = oversight
         self._totals = calls.counters.functions
         self._errors = calls.recent_errors
         outcomes = Outcomes(writer, calls, info)
@@ -105,77 +98,12 @@ class Jobs(NodePart):
             for name, app in apps.items()
             if app.jobs
         }
-        self._restored_index: int | None = None
-
-    def note_restore(self, index: int) -> None:
-        """Record that the node has started from snapshots alone, such as those in an S3 bucket. Its
-        jobs may already have run since then, so :meth:`become_primary` holds them for the admin."""
-        self._restored_index = index
 
     def become_primary(self) -> None:
         """Begin to run jobs; called when this node becomes the primary, before it logs anything."""
-        # Jobs from restored snapshots may already have run, so hold them for the admin. This is not
-        # needed if the log has grown since, because the node has then caught up with a running
-        # replica set, and its jobs are current.
-        if self._restored_index == self._writer.journal.index:
-            try:
-                for database in self._writer.catalogue.by_name.values():
-                    hold_jobs(self._writer.state, database)
-            except CommandError:
-                # The log has no room to record that the jobs are held. They still must not run, so
-                # do not start the runners.
-                return
-        for runner in self._runners.values():
-            runner.become_primary()
-        for database in self._writer.catalogue.by_name.values():
-            if database.jobs:
-                self._scheduler.work(self._log_mismatches(database))
-
-    def _log_mismatches(self, database: StoredDatabase) -> Iterator[None]:
-        """Log the stored jobs that this node cannot run. This yields before each job, so that
-        requests are served meanwhile."""
-        app = self._apps.get(database.name)
-        mismatches: Counter[Mismatch] = Counter()
-        for entry in tuple(database.jobs.values()):
-            yield None
-            header = header_of(entry)
-            # Do not warn about a repeating job whose function still exists: if that function has
-            # changed, the runner replaces or removes the job.
-            is_renewed = header.repeats and app is not None and header.name in app.jobs
-            if not is_renewed and not header.has_failed:
-                mismatches.update(
-                    find_mismatches(app, [(header.name, records.arguments_of(entry))])
-                )
-        for mismatch, count in mismatches.most_common(LOGGED_MISMATCHES):
-            _logger.warn(
-                "the database {database} stores {jobs} of {name} that this node cannot run"
-                " ({reason}); deploy a function that fits, or discard them with nun-db jobs",
-                database=database.name.decode(),
-                jobs=counted(count, "job"),
-                name=mismatch.name,
-                reason=mismatch.reason,
-            )
-        if len(mismatches) > LOGGED_MISMATCHES:
-            _logger.warn(
-                "in all, the database {database} stores {jobs} that this node cannot run",
-                database=database.name.decode(),
-                jobs=counted(mismatches.total(), "job"),
-            )
-
-    def summaries(self) -> list[JobSummary]:
-        """Count the jobs of each database that stores or declares any.
-
-        Only the primary reports them: all nodes store the same jobs, but whether a job can run
-        depends on the application code that the primary has loaded.
-        """
-        if self._writer.journal.not_primary is not None:
-            return []
-        now = int(self._writer.clock.wall() * 1000.0)
-        return [
-            summarize(self._apps.get(name), database, now)
-            for name, database in self._writer.catalogue.by_name.items()
-            if database.jobs or name in self._runners
-        ]
+        if self._oversight.may_run_jobs:
+            for runner in self._runners.values():
+                runner.become_primary()
 
     @property
     def running(self) -> int:

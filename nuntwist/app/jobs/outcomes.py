@@ -10,14 +10,14 @@ from msgspec import structs
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.app.execution.queue import SLICE_JOBS
-from nuntwist.app.jobs import records
-from nuntwist.app.jobs.definitions import Job, retry_delay
+from nuntwist.app.jobs.queue import SLICE_JOBS
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.jobs import Header, Processes, header_of
+from nuntwist.jobs import records
+from nuntwist.jobs.definitions import Job, retry_delay
 from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.operations.writes.writer import Writer

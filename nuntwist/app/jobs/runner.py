@@ -20,10 +20,8 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from nuntwist.app.execution.executor import Executor, NotStarted
-from nuntwist.app.execution.queue import MAX_RUNNING, SLICE_JOBS, JobQueue, QueuedJob
-from nuntwist.app.jobs import records
-from nuntwist.app.jobs.definitions import Job
 from nuntwist.app.jobs.outcomes import Outcomes, runs_alone
+from nuntwist.app.jobs.queue import SLICE_JOBS, JobQueue, QueuedJob
 from nuntwist.app.jobs.runs import JobAttempt, RunStage, thread_name
 from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
@@ -31,6 +29,8 @@ from nuntwist.base.time_limit import TimeLimit
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import JOB_PREFIX, StoredDatabase
 from nuntwist.database.jobs import DueJob, Header, header_of
+from nuntwist.jobs import records
+from nuntwist.jobs.definitions import MAX_RUNNING, Job
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.writes.writer import Writer

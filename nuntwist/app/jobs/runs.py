@@ -12,12 +12,12 @@ from twisted.python.failure import Failure
 
 from nuntwist.app.execution.async_database import JobDatabase
 from nuntwist.app.execution.executor import Execution, Executor, NotStarted, ProcessCrashed, Task
-from nuntwist.app.jobs import records
-from nuntwist.app.jobs.definitions import Job
 from nuntwist.app.jobs.outcomes import runs_alone
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.database.jobs import header_of
+from nuntwist.jobs import records
+from nuntwist.jobs.definitions import Job
 from nuntwist.operations.in_process.local_driver import LocalDriver
 
 NEEDS_THREAD: Final = (

@@ -15,12 +15,12 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.app.queries.context import QueryContext, Recording
 from nuntwist.app.queries.definitions import QueryFunction
 from nuntwist.app.transactions.calls import Functions, check_may_call
-from nuntwist.app.transactions.staged_writes import StagedWrites
 from nuntwist.base.time_limit import QUERY_SECONDS
 from nuntwist.database.json_values import to_json, to_text
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
 from nuntwist.operations.admin.refusals import Refusals
 from nuntwist.operations.common import selected
+from nuntwist.operations.context.staged_writes import StagedWrites
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.watches import INTERRUPTED, Watches
 from nuntwist.operations.writes.plan import Author

@@ -13,7 +13,6 @@ from nuntwist.access.policy import Action, Principal
 from nuntwist.access.rules.lookups import Lookup
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.app.queries.pages import MAX_GROWTH, ItemT, PageOptions, PageRequest, ResultPage
-from nuntwist.app.transactions.read_context import ReadContext
 from nuntwist.base.log_entry import VALUE, LogEntry
 from nuntwist.base.time_limit import QUERY_REMEDY
 from nuntwist.client.calls.arguments import check_fields
@@ -22,11 +21,12 @@ from nuntwist.database.json_values import key_of, to_json
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.ranges import END, NEXT, clip, common_prefix, range_of
 from nuntwist.errors import SORTING, CommandError, ErrorKind, UsageError
+from nuntwist.operations.context.read_context import ReadContext
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-    from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
+    from nuntwist.operations.context.staged_writes import RequiredAction, StagedWrites
     from nuntwist.operations.reads import Reads
     from nuntwist.sessions.query_results import ReadSet
     from nuntwist.sessions.session import Session

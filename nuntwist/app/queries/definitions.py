@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any, get_type_hints
 
 from nuntwist.access.rules.templates import Template
-from nuntwist.app.signatures.arguments import Id
-from nuntwist.app.signatures.function import Function
+from nuntwist.signatures.arguments import Id
+from nuntwist.signatures.function import Function
 
 
 class QueryFunction(Function):

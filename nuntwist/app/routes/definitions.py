@@ -13,10 +13,10 @@ from msgspec import json
 from nuntwist.access.rules.parser import parse_rate
 from nuntwist.app.execution.database import Database
 from nuntwist.app.routes.messages import Request, Response
-from nuntwist.app.signatures.arguments import Arguments
 from nuntwist.client.errors import NuntwistError
 from nuntwist.errors import CommandError
 from nuntwist.operations.plugin_types import Refused
+from nuntwist.signatures.arguments import Arguments
 
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 RESERVED: Final = (

@@ -14,16 +14,15 @@ from nuntwist.access.rules.definitions import KeyRule, Rate, Rules
 from nuntwist.access.rules.value_checks import Meter
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.app.application import App
-from nuntwist.app.jobs import records
-from nuntwist.app.signatures.function import Function
-from nuntwist.app.transactions.context import Context
 from nuntwist.app.transactions.fatal_calls import FatalCalls
-from nuntwist.app.transactions.staged_writes import StagedWrites
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import FunctionTotals
 from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError, Error, ErrorKind, UsageError, shorten, wrong_parameters
+from nuntwist.jobs import records
 from nuntwist.operations.common import selected
+from nuntwist.operations.context.context import Context
+from nuntwist.operations.context.staged_writes import StagedWrites
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.validators import PluginCalls
@@ -31,6 +30,7 @@ from nuntwist.operations.writes.writer import Writer
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
+from nuntwist.signatures.function import Function
 
 SLOW_SECONDS: Final = 0.1
 """A function call that takes longer than this many seconds is logged as slow."""

@@ -11,10 +11,10 @@ from typing import Final
 
 from nuntwist import client
 from nuntwist.app import App
-from nuntwist.app.jobs.inspection import find_mismatches
 from nuntwist.cli.admin import warn_of_change, warn_of_rules
 from nuntwist.cli.output import CliError, printable, remark, say
 from nuntwist.errors import counted
+from nuntwist.jobs.inspection import find_mismatches
 
 SHOWN_MISMATCHES: Final = 20
 """The maximum number of distinct reasons to print when stored jobs cannot run with the new

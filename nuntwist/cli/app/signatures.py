@@ -8,9 +8,9 @@ from typing import Any, get_args
 
 from msgspec import Struct, UnsetType, json, structs
 
-from nuntwist.app.signatures.arguments import Arguments
 from nuntwist.client.values.hints import Survey
 from nuntwist.client.values.models import Adapter, is_pydantic_type
+from nuntwist.signatures.arguments import Arguments
 
 
 def arguments_schema(arguments: Arguments) -> dict[str, Any]:

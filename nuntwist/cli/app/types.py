@@ -16,12 +16,12 @@ import click
 from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.parser import parse
 from nuntwist.app import App
-from nuntwist.app.signatures.function import Function
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.functions import load_functions
 from nuntwist.cli.app.signatures import arguments_schema, result_schema
 from nuntwist.cli.app.typescript import intersection, object_of, property_name, type_of, union
 from nuntwist.cli.output import CliError, say
+from nuntwist.signatures.function import Function
 
 _HEADER: Final = "// Written by `nun-db types` from the rules and the functions. Do not edit it."
 

@@ -38,12 +38,12 @@ from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 
 from nuntwist import __version__
-from nuntwist.app.jobs.inspection import JobSummary
 from nuntwist.base.addresses import in_short, is_loopback
 from nuntwist.base.log_entry import stamp_milliseconds
 from nuntwist.base.metrics import BOUNDS, EVENTS, FunctionTotals
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
+from nuntwist.jobs.inspection import JobSummary
 from nuntwist.net.http.responses import PLAIN_TEXT, Headers, raw_response, send_response
 from nuntwist.net.proxy import FORWARDING, TrustedProxies
 from nuntwist.net.tcp import TcpFactory

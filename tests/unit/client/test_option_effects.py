@@ -15,11 +15,11 @@ import msgspec
 import pytest
 
 from nuntwist.app import App, Context, QueryContext
-from nuntwist.app.transactions import context as context_module
 from nuntwist.client import NuntwistError, Timeout, WriteTimeout
 from nuntwist.client.calls import options as options_module
 from nuntwist.client.database import Database
 from nuntwist.database.database import JOB_PREFIX
+from nuntwist.operations.context import context as context_module
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.testing import MemoryNode

@@ -99,7 +99,7 @@ def test_the_share_and_the_growth_of_an_address_apply_on_a_secondary(
     app: App, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The share of an address is then its minimum, one job.
-    monkeypatch.setattr("nuntwist.app.jobs.records.ADDRESS_PERCENT", 0)
+    monkeypatch.setattr("nuntwist.jobs.records.ADDRESS_PERCENT", 0)
     nodes = MemorySet(plugins=lambda place: [app])
     nodes.run(5)
     primary = nodes.nodes[nodes.primary()]

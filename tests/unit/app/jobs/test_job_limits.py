@@ -79,9 +79,10 @@ def test_neither_metrics_nor_a_new_primary_decode_all_jobs_in_one_step(
     decode = Mock(wraps=stored_jobs._decode_header)
     monkeypatch.setattr(stored_jobs, "_decode_header", decode)
     monkeypatch.setattr(runner, "SLICE_JOBS", 7)
-    assert node.node.jobs.summaries()[0].by_state["scheduled"] == 50
+    assert node.node.job_oversight.summaries()[0].by_state["scheduled"] == 50
     assert decode.call_count == 0
     after_first_step = []
+    node.node.job_oversight.become_primary()
     node.node.jobs.become_primary()
     node.clock.callLater(0, lambda: after_first_step.append(decode.call_count))
     node.clock.advance(11)

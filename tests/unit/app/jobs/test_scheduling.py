@@ -10,9 +10,9 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from nuntwist.app import App, Context, JobDatabase
-from nuntwist.app.execution.queue import JobQueue, QueuedJob
-from nuntwist.app.jobs.cron import Cron
-from nuntwist.app.jobs.records import storage_key
+from nuntwist.app.jobs.queue import JobQueue, QueuedJob
+from nuntwist.jobs.cron import Cron
+from nuntwist.jobs.records import storage_key
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start, states

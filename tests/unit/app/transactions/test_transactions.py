@@ -14,8 +14,8 @@ from twisted.logger import capturedLogs, formatEvent
 from nuntwist.access.rules.parser import parse
 from nuntwist.app import App, Context, Id, Refused
 from nuntwist.app.transactions import calls
-from nuntwist.app.transactions import context as context_module
 from nuntwist.errors import CommandError, StartError
+from nuntwist.operations.context import context as context_module
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.plugins import Validator, node_with, set_with
 from tests.support.memory_nodes.rules import Site, token_of

@@ -11,13 +11,12 @@ from typing import Any, Final, Literal
 from msgspec import json, structs
 
 from nuntwist.access.policy import UNRESTRICTED, Action
-from nuntwist.app.application import App
-from nuntwist.app.transactions.context import Context
-from nuntwist.app.transactions.staged_writes import StagedWrites
 from nuntwist.database.json_values import stored_text, to_json
 from nuntwist.errors import Error, StartError
-from nuntwist.interfaces import ICommandProvider
+from nuntwist.interfaces import IApplication, ICommandProvider
 from nuntwist.operations.common import selected
+from nuntwist.operations.context.context import Context
+from nuntwist.operations.context.staged_writes import StagedWrites
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.plan import Author
@@ -71,7 +70,7 @@ class PluginCommands:
     reads: Reads
     writer: Writer
     calls: PluginCalls
-    apps: Mapping[bytes, App]
+    apps: Mapping[bytes, IApplication]
 
     def add(self, provider: ICommandProvider) -> None:
         """Add the commands of a plugin.

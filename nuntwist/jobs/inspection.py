@@ -9,12 +9,12 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, get_args
 
-from nuntwist.app.application import App
-from nuntwist.app.jobs import records
 from nuntwist.base.log_entry import INDEX, LogEntry
 from nuntwist.database.database import JOBS_HELD_KEY, StoredDatabase
 from nuntwist.database.jobs import DueJob, Header, JobGroup, header_of
 from nuntwist.errors import CommandError
+from nuntwist.interfaces import IApplication
+from nuntwist.jobs import records
 from nuntwist.protocol.calls.results import JobState
 
 
@@ -44,7 +44,7 @@ class Mismatch(NamedTuple):
 
 
 def state_of(
-    app: App | None, database: StoredDatabase, entry: LogEntry, header: Header
+    app: IApplication | None, database: StoredDatabase, entry: LogEntry, header: Header
 ) -> JobState:
     """Return the state of a stored job. ``app`` is the application that this node has for the job's
     database, or None if it has none."""
@@ -53,7 +53,7 @@ def state_of(
     return _state_unless_held(app, JobGroup.of(header))
 
 
-def _state_unless_held(app: App | None, group: JobGroup) -> JobState:
+def _state_unless_held(app: IApplication | None, group: JobGroup) -> JobState:
     if group.has_failed:
         return "failed"
     if app is None or group.name not in app.jobs:
@@ -62,7 +62,7 @@ def _state_unless_held(app: App | None, group: JobGroup) -> JobState:
 
 
 def jobs_by_state(
-    app: App | None, database: StoredDatabase
+    app: IApplication | None, database: StoredDatabase
 ) -> Iterator[tuple[JobState, JobGroup, Sequence[DueJob]]]:
     """Yield all jobs of a database in lists, each with one state and sorted by due time."""
     marker = database.find(JOBS_HELD_KEY)
@@ -76,7 +76,7 @@ def jobs_by_state(
             yield state, group, [job for job in jobs if job[1] >= restored_at]
 
 
-def summarize(app: App | None, database: StoredDatabase, now: int) -> JobSummary:
+def summarize(app: IApplication | None, database: StoredDatabase, now: int) -> JobSummary:
     """Count the jobs of a database.
 
     :param now: the wall time, in milliseconds since 1970.
@@ -96,7 +96,9 @@ def summarize(app: App | None, database: StoredDatabase, now: int) -> JobSummary
     return JobSummary(database.name.decode(), by_state, (now - oldest_due) / 1000.0, failures)
 
 
-def find_mismatches(app: App | None, jobs: Iterable[tuple[str, bytes]]) -> Counter[Mismatch]:
+def find_mismatches(
+    app: IApplication | None, jobs: Iterable[tuple[str, bytes]]
+) -> Counter[Mismatch]:
     """Count the jobs whose function no longer exists, or whose arguments no longer fit their
     function.
 
@@ -110,7 +112,7 @@ def find_mismatches(app: App | None, jobs: Iterable[tuple[str, bytes]]) -> Count
     return mismatches
 
 
-def _reason_against(app: App | None, name: str, arguments: bytes) -> str | None:
+def _reason_against(app: IApplication | None, name: str, arguments: bytes) -> str | None:
     job = None if app is None else app.jobs.get(name)
     if job is None:
         return "the function is gone"

@@ -16,13 +16,13 @@ from pydantic import BaseModel, Field, HttpUrl, PositiveInt, SecretStr
 from typing_extensions import Doc, TypedDict
 
 from nuntwist.app import App, Context, Id
-from nuntwist.app.jobs.definitions import Job
-from nuntwist.app.signatures.function import Function
 from nuntwist.cli.app.signatures import arguments_schema, result_schema
 from nuntwist.cli.app.typescript import type_of
 from nuntwist.client import Invalid, WrongType
 from nuntwist.client.values import decode, decoder, encode
 from nuntwist.errors import CommandError
+from nuntwist.jobs.definitions import Job
+from nuntwist.signatures.function import Function
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.rules import Site
 

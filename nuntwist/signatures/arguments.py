@@ -28,8 +28,6 @@ from msgspec import (
 from msgspec.inspect import type_info
 
 from nuntwist.access.rules.templates import MAX_SEGMENT
-from nuntwist.app.signatures.argument_errors import locate
-from nuntwist.app.signatures.argument_limits import ArgumentMeter, LimitExceeded
 from nuntwist.client import mistakes
 from nuntwist.client.errors import NotJSON
 from nuntwist.client.values import encode
@@ -40,6 +38,8 @@ from nuntwist.client.values.integers import with_integers
 from nuntwist.client.values.models import Adapter, SharedMeta, is_field, is_pydantic_type
 from nuntwist.client.values.unset import encode_arguments
 from nuntwist.errors import CommandError, ErrorKind, shorten, wrong_parameters
+from nuntwist.signatures.argument_errors import locate
+from nuntwist.signatures.argument_limits import ArgumentMeter, LimitExceeded
 
 _MAX_REASON: Final = 300
 _split: Final = json.Decoder(dict[str, Raw]).decode

@@ -16,12 +16,12 @@ from twisted.logger import capturedLogs
 from typing_extensions import TypeAliasType, TypedDict
 
 from nuntwist.app import App, Context, Response
-from nuntwist.app.signatures.arguments import Arguments
 from nuntwist.client.database import Entries
 from nuntwist.client.errors import NotJSON
 from nuntwist.client.values import encode
 from nuntwist.client.values.unset import encode_arguments, encode_patch
 from nuntwist.errors import CommandError
+from nuntwist.signatures.arguments import Arguments
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.rules import Site
 

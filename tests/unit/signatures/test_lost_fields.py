@@ -9,10 +9,10 @@ import pytest
 from msgspec import Struct, defstruct
 from pydantic import AliasChoices, BaseModel, Field, RootModel, create_model
 
-from nuntwist.app.signatures.results import ResultType
 from nuntwist.client import Invalid
 from nuntwist.client.values import decode, encode
 from nuntwist.client.values.unset import encode_arguments, encode_patch
+from nuntwist.signatures.results import ResultType
 
 
 @dataclass(frozen=True)

@@ -11,9 +11,8 @@ from typing import Final, NamedTuple, TypeAlias
 from sortedcontainers import SortedList
 
 from nuntwist.base.recent import Recent
+from nuntwist.jobs.definitions import MAX_RUNNING
 
-MAX_RUNNING: Final = 16
-"""The maximum number of jobs of one database that run at the same time."""
 SLICE_JOBS: Final = 500
 """The number of jobs that are queued, become due or expire in one step."""
 REMEMBERED_ADDRESSES: Final = 1_000

@@ -9,8 +9,6 @@ from msgspec import structs
 
 from nuntwist.access.policy import Action
 from nuntwist.access.rules.visitor_policy import Attempt, VisitorPolicy, rule_error
-from nuntwist.app.transactions.node_fields import carry_node_fields
-from nuntwist.app.transactions.own_writes import UNKNOWN_ORDER, OwnWrites
 from nuntwist.base.log_entry import SET, VALUE, LogEntry
 from nuntwist.client.values.dropped_fields import TypedReads
 from nuntwist.database.json_values import key_of, to_json
@@ -18,6 +16,8 @@ from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import DENIED, CommandError, Error, UsageError
 from nuntwist.operations.common import selected
+from nuntwist.operations.context.node_fields import carry_node_fields
+from nuntwist.operations.context.own_writes import UNKNOWN_ORDER, OwnWrites
 from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.plan import Author

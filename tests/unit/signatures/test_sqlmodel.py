@@ -8,10 +8,10 @@ import pytest
 from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
 from nuntwist.app import App, Context, Id
-from nuntwist.app.signatures.function import Function
-from nuntwist.app.signatures.results import ResultType
 from nuntwist.client import Invalid
 from nuntwist.client.values import decode, encode
+from nuntwist.signatures.function import Function
+from nuntwist.signatures.results import ResultType
 from tests.support.memory_nodes.plugins import node_with
 
 

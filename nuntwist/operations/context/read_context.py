@@ -24,7 +24,7 @@ from nuntwist.protocol.jsonrpc.queries import build_query, cursor_of
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-    from nuntwist.app.transactions.staged_writes import RequiredAction, StagedWrites
+    from nuntwist.operations.context.staged_writes import RequiredAction, StagedWrites
     from nuntwist.operations.reads import Reads
     from nuntwist.sessions.session import Session
 

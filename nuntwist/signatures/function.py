@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any, get_type_hints
 
 from nuntwist.access.rules.definitions import FUNCTION_NAME
-from nuntwist.app.signatures.arguments import Arguments
-from nuntwist.app.signatures.results import ResultType
+from nuntwist.signatures.arguments import Arguments
+from nuntwist.signatures.results import ResultType
 
 
 class Function:

@@ -9,11 +9,12 @@ from typing import Any, Final, TypedDict
 
 from msgspec import structs
 
-from nuntwist.app.execution.database import Database
-from nuntwist.app.execution.queue import MAX_RUNNING
-from nuntwist.app.jobs.cron import Cron
-from nuntwist.app.signatures.function import Function
+from nuntwist.client.blocking import Database
+from nuntwist.jobs.cron import Cron
+from nuntwist.signatures.function import Function
 
+MAX_RUNNING: Final = 16
+"""The maximum number of jobs of one database that run at the same time."""
 DEFAULT_TIMEOUT: Final = 60.0
 """The seconds after which a running job is cancelled, unless it declares its own ``timeout``."""
 DEFAULT_ATTEMPTS: Final = 10

@@ -11,13 +11,13 @@ from pydantic import BaseModel, Field
 
 from nuntwist.access.rules.lint import warnings_of
 from nuntwist.access.rules.parser import parse
-from nuntwist.app.signatures.arguments import Arguments
-from nuntwist.app.signatures.results import ResultType
 from nuntwist.client import Invalid, mistakes
 from nuntwist.client.values import decode
 from nuntwist.client.values.integers import MAX_ADDED_DIGITS, with_integers
 from nuntwist.database.json_values import merge
 from nuntwist.errors import CommandError
+from nuntwist.signatures.arguments import Arguments
+from nuntwist.signatures.results import ResultType
 
 
 @dataclass

@@ -10,10 +10,6 @@ from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack
 from twisted.logger import Logger
 
 from nuntwist.access.policy import Action, Principal
-from nuntwist.app.jobs import records
-from nuntwist.app.jobs.definitions import Job
-from nuntwist.app.transactions.generated_keys import GENERATOR
-from nuntwist.app.transactions.read_context import MAX_READS, ReadContext
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.client.calls.arguments import check_fields, check_value
 from nuntwist.client.calls.options import require_object
@@ -23,11 +19,15 @@ from nuntwist.database.jobs import Header, header_of
 from nuntwist.database.json_values import key_of, version_of
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import NOT_MET, CommandError, Error, ErrorKind, UsageError
+from nuntwist.jobs import records
+from nuntwist.jobs.definitions import Job
+from nuntwist.operations.context.generated_keys import GENERATOR
+from nuntwist.operations.context.read_context import MAX_READS, ReadContext
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.requests import MAX_WRITES, JobWrite, StagedSet, Write
 
 if TYPE_CHECKING:
-    from nuntwist.app.transactions.staged_writes import StagedWrites
+    from nuntwist.operations.context.staged_writes import StagedWrites
     from nuntwist.operations.reads import Reads
     from nuntwist.operations.writes.validators import Validators
     from nuntwist.sessions.session import Session

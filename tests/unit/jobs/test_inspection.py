@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.app import App, JobDatabase, Refused
-from nuntwist.app.jobs.inspection import Mismatch, find_mismatches
+from nuntwist.jobs.inspection import Mismatch, find_mismatches
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start

@@ -1,0 +1,118 @@
+"""Holds the jobs that a new primary has restored, and reports on its stored jobs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from twisted.logger import Logger
+
+from nuntwist.base.lifecycle import NodePart
+from nuntwist.database.catalogue import Catalogue
+from nuntwist.database.database import StoredDatabase
+from nuntwist.database.jobs import header_of
+from nuntwist.errors import CommandError, counted
+from nuntwist.interfaces import IApplication
+from nuntwist.jobs import records
+from nuntwist.jobs.inspection import (
+    JobSummary,
+    Mismatch,
+    find_mismatches,
+    summarize,
+)
+from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.storage.backups.restore import hold_jobs
+
+LOGGED_MISMATCHES: Final = 20
+"""A new primary warns about stored jobs that it cannot run. This is the maximum number of distinct
+reasons that it logs for each database."""
+_logger = Logger()
+
+
+class JobOversight(NodePart):
+    """What a primary does about stored jobs, whether or not it has the code to run them.
+
+    :param apps: the applications, by the name of their database.
+    :ivar may_run_jobs: False if this primary could not record that its restored jobs are held.
+    """
+
+    def __init__(
+        self, apps: Mapping[bytes, IApplication], catalogue: Catalogue, pipeline: Pipeline
+    ) -> None:
+        self._apps = apps
+        self._catalogue = catalogue
+        self._journal = pipeline.journal
+        self._state = pipeline.state
+        self._scheduler = pipeline.scheduler
+        self.may_run_jobs = True
+        self._restored_index: int | None = None
+
+    def note_restore(self, index: int) -> None:
+        """Record that the node has started from snapshots alone, such as those in an S3 bucket. Its
+        jobs may already have run since then, so :meth:`become_primary` holds them for the admin."""
+        self._restored_index = index
+
+    def become_primary(self) -> None:
+        """Hold restored jobs, and report those that cannot run. No part may write before this."""
+        self.may_run_jobs = True
+        # Jobs from restored snapshots may already have run, so hold them for the admin. This is not
+        # needed if the log has grown since, because the node has then caught up with a running
+        # replica set, and its jobs are current.
+        if self._restored_index == self._journal.index:
+            try:
+                for database in self._catalogue.by_name.values():
+                    hold_jobs(self._state, database)
+            except CommandError:
+                # The log has no room to record that the jobs are held. They still must not run.
+                self.may_run_jobs = False
+                return
+        for database in self._catalogue.by_name.values():
+            if database.jobs:
+                self._scheduler.work(self._log_mismatches(database))
+
+    def _log_mismatches(self, database: StoredDatabase) -> Iterator[None]:
+        """Log the stored jobs that this node cannot run. This yields before each job, so that
+        requests are served meanwhile."""
+        app = self._apps.get(database.name)
+        mismatches: Counter[Mismatch] = Counter()
+        for entry in tuple(database.jobs.values()):
+            yield None
+            header = header_of(entry)
+            # Do not warn about a repeating job whose function still exists: if that function has
+            # changed, the runner replaces or removes the job.
+            is_renewed = header.repeats and app is not None and header.name in app.jobs
+            if not is_renewed and not header.has_failed:
+                mismatches.update(
+                    find_mismatches(app, [(header.name, records.arguments_of(entry))])
+                )
+        for mismatch, count in mismatches.most_common(LOGGED_MISMATCHES):
+            _logger.warn(
+                "the database {database} stores {jobs} of {name} that this node cannot run"
+                " ({reason}); deploy a function that fits, or discard them with nun-db jobs",
+                database=database.name.decode(),
+                jobs=counted(count, "job"),
+                name=mismatch.name,
+                reason=mismatch.reason,
+            )
+        if len(mismatches) > LOGGED_MISMATCHES:
+            _logger.warn(
+                "in all, the database {database} stores {jobs} that this node cannot run",
+                database=database.name.decode(),
+                jobs=counted(mismatches.total(), "job"),
+            )
+
+    def summaries(self) -> list[JobSummary]:
+        """Count the jobs of each database that stores or declares any.
+
+        Only the primary reports them: all nodes store the same jobs, but whether a job can run
+        depends on the application code that the primary has loaded.
+        """
+        if self._journal.not_primary is not None:
+            return []
+        now = int(self._scheduler.clock.wall() * 1000.0)
+        return [
+            summarize(self._apps.get(name), database, now)
+            for name, database in self._catalogue.by_name.items()
+            if database.jobs or (name in self._apps and self._apps[name].jobs)
+        ]
