@@ -8,6 +8,9 @@ An *application* is the server code of one database. docs/guide/functions.md has
 - ``queries/``       functions whose results clients read or watch, and their ``QueryContext``
 - ``jobs/``          background jobs: scheduling, retries and cron
 - ``routes/``        HTTP routes, such as webhooks
+- ``uploads/``       uploads and downloads of files
+- ``static/``        the static site
+- ``accounts/``      the connection to the accounts server
 - ``execution/``     what jobs and routes share: the fair queue, the threads and their ``db``
 
 Read ``application`` first, then ``transactions/``.

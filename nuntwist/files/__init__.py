@@ -1,17 +1,15 @@
 """Uploaded files, whose bytes pass through the node but never through its log.
 
 An *object* is the immutable content of one upload, under a random id. A client asks for a *ticket*
-(:mod:`nuntwist.operations.uploads`), which creates the object's *record*
+(:mod:`nuntwist.app.uploads`), which creates the object's *record*
 (:mod:`nuntwist.database.file_records`). It sends the bytes over HTTP, and gets a *receipt* when
 they are durable. A write with that receipt gives the key its file
 (:mod:`nuntwist.operations.writes.attachments`).
 
-- ``upload_limits``  the size and type of a file, and the quotas
 - ``signing``        signs tickets, receipts and download URLs
 - ``checksum``       the checksum of an uploaded file
 - ``stores``         keep the objects in a folder or in S3
 - ``transfers``      moves chunks between the reactor and the store
 - ``sweep``          deletes the objects that no key has
-- ``unfinished``     frees the room of cancelled and idle uploads
 - ``ownership``      keeps a copy of a deployment from deleting the objects of the original
 """

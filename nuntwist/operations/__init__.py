@@ -10,7 +10,6 @@ operation declares ``sets_index`` or ``reads=False``.
 
 - ``writes/``             all writes of keys
 - ``reads``, ``watches``  keys, listings and subscriptions
-- ``uploads``             upload tickets and download URLs
 - ``logins``              authenticates a session
 - ``visitors``            logs in anonymous and signed-in visitors, for ``logins``
 - ``connection``          write and read concerns, ``ping`` and ``help``

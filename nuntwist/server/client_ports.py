@@ -10,12 +10,16 @@ from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from nuntwist.app.accounts.proxy import accounts_proxy
+from nuntwist.app.routes.http import MisdirectedWrites, RouteHandler
+from nuntwist.app.static.public_dir import PublicFiles
+from nuntwist.app.uploads.http import UploadHandler
 from nuntwist.base.addresses import PROXIED, listening_name
 from nuntwist.base.clock import IClock
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError, reason_of
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.accounts_proxy import accounts_proxy
+from nuntwist.net.http.handlers import HttpHandler
 from nuntwist.net.http.monitoring import Monitoring, host_metrics
 from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
@@ -96,24 +100,16 @@ class ClientPorts:
             public_id=node.info.public_id,
         )
         self._router = HttpResource(
-            pipeline,
-            config.allowed_origins,
-            self.monitoring.by_path,
-            os.path.abspath(config.public_dir) if config.app else config.public_dir,
-            local_only,
-            node.routes,
-            config.route_hosts,
-            node.files,
-            accounts_proxy(config, reactor, pipeline.scheduler, node.provider_keys),
+            pipeline, config.allowed_origins, self.monitoring.by_path, local_only
         )
+        public = os.path.abspath(config.public_dir) if config.app else config.public_dir
         self._http = HttpSite(
             self._router,
             policy,
             clock,
             config.max_body,
             pipeline,
-            self._router.route_limit,
-            self._router.early_refusal,
+            http_handlers(config, node, reactor, public),
             self.monitoring.health_response,
         )
         # The HTTP port also accepts WebSocket upgrades.
@@ -181,7 +177,8 @@ class ClientPorts:
         deadline = min(clock.seconds() + GRACE_SECONDS, stop_began + STOP_SECONDS)
         await self.listeners.stopService()
         finishing = [part.finish_all() for part in (self._tcp, self._websocket, self._router.rest)]
-        finishing.append(Deferred.fromCoroutine(self._node.routes.finish()))
+        for handler in self._http.handlers:
+            finishing.append(Deferred.fromCoroutine(handler.finish()))
         for site in (self._http, self._metrics):
             finishing.append(Deferred.fromCoroutine(self._finish_requests(site)))
         await gatherResults(finishing)
@@ -204,6 +201,22 @@ class ClientPorts:
         while site.connections and self._clock.seconds() < deadline:
             await deferLater(self._clock, CHECK_SECONDS)
         site.refuse_incomplete_requests()
+
+
+def http_handlers(
+    config: NodeConfig, node: Node, reactor: Any, public: str | None
+) -> list[HttpHandler]:
+    """Return the table of HTTP handlers, in the order of their precedence."""
+    scheduler = node.pipeline.scheduler
+    handlers: list[HttpHandler] = [UploadHandler(node.files, node.pipeline)]
+    if config.accounts_proxy == "on":
+        handlers.append(accounts_proxy(config, reactor, scheduler, node.provider_keys))
+    if node.apps:
+        handlers.append(RouteHandler(node.routes, config.allowed_origins, config.route_hosts))
+        handlers.append(MisdirectedWrites(node.routes, node.registry))
+    if public is not None:
+        handlers.append(PublicFiles(public, scheduler))
+    return handlers
 
 
 def check_keys_for_workers(config: NodeConfig) -> None:

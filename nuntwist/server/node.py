@@ -24,6 +24,9 @@ from nuntwist.app.jobs.operations import Jobs
 from nuntwist.app.queries.calls import Queries
 from nuntwist.app.routes.runner import Routes
 from nuntwist.app.transactions.calls import Functions
+from nuntwist.app.uploads.operations import FileOperations
+from nuntwist.app.uploads.quotas import UploadQuotas
+from nuntwist.app.uploads.unfinished import UnfinishedUploads
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import NodePart
@@ -39,8 +42,6 @@ from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.files.stores import FileStore, MemoryStore
 from nuntwist.files.sweep import Sweeper
 from nuntwist.files.transfers import FileTransfers
-from nuntwist.files.unfinished import UnfinishedUploads
-from nuntwist.files.upload_limits import UploadQuotas
 from nuntwist.interfaces import (
     IApplication,
     IChangeListener,
@@ -77,7 +78,6 @@ from nuntwist.operations.plugins.change_listeners import Listening
 from nuntwist.operations.plugins.commands import PluginCommands
 from nuntwist.operations.presence import Presence
 from nuntwist.operations.reads import Reads
-from nuntwist.operations.uploads import FileOperations
 from nuntwist.operations.visitors import Visitors
 from nuntwist.operations.watches import Watches
 from nuntwist.operations.writes.conflicts import Conflicts

@@ -49,6 +49,7 @@ from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.net.websocket_frames import frame_size
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.protocol.framing import frame
+from nuntwist.server.client_ports import http_handlers
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, World
 from nuntwist.storage.data_directory import Files, MemoryFiles
@@ -387,21 +388,14 @@ class MemoryNode:
             self.node.links.reports,
             jobs=self.node.job_oversight.summaries,
         )
-        resource = HttpResource(
-            pipeline,
-            (),
-            self.monitoring.by_path,
-            public,
-            routes=self.node.routes,
-            transfers=self.node.files,
-        )
+        resource = HttpResource(pipeline, (), self.monitoring.by_path)
         self.site = HttpSite(
             resource,
             self.policy,
             clock,
             8 << 20,
             pipeline,
-            resource.route_limit,
+            http_handlers(NodeConfig(), self.node, clock, public),
             health_response=self.monitoring.health_response,
         )
         self.site.frames = self.frames

@@ -75,7 +75,6 @@ class Routes(NodePart):
     :param executors: run the functions, by the name of their database.
     :param rate_buckets: the maximum number of token buckets for the routes' rate limits.
     :raise StartError: if two applications have a route with the same path and method.
-    :ivar has_application: whether the node has an application, with or without routes.
     """
 
     def __init__(
@@ -88,7 +87,6 @@ class Routes(NodePart):
         calls: PluginCalls,
         rate_buckets: int,
     ) -> None:
-        self.has_application = bool(apps)
         self.table = RouteTable(apps)
         self._requests = requests
         self._clock = scheduler.clock
@@ -173,7 +171,7 @@ class Routes(NodePart):
         execution.driver.close("this request has ended")
         return response
 
-    async def finish(self) -> None:
+    async def drain(self) -> None:
         """Refuse new requests, wait up to ``GRACE_SECONDS`` for the queued and running ones, and
         then respond with 503 to those that remain."""
         self.is_stopping = True

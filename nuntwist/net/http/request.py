@@ -12,6 +12,7 @@ from twisted.web.http import datetimeToString
 from twisted.web.http_headers import Headers
 from twisted.web.server import Request
 
+from nuntwist.base.addresses import UNIX
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.responses import SERVER, cors_headers
 from nuntwist.net.large_requests import LARGE_BYTES, NO_ROOM
@@ -28,6 +29,33 @@ RESPONSE_DEPENDS_ON: Final = (
 """The request headers that are kept while a response is pending. All others are freed when the
 handler returns."""
 _date_of = lru_cache(maxsize=1)(datetimeToString)
+
+
+def client_of(request: Request) -> tuple[str | None, str]:
+    """Return the client address reported by a trusted proxy (or None), and the address to log."""
+    channel: Any = request.channel
+    # A unix socket has no host.
+    host = getattr(request.getClientAddress(), "host", None)
+    forwarded = request.requestHeaders.getRawHeaders(b"x-forwarded-for", [])
+    behind = channel.site.policy.client_behind(host, forwarded)
+    return behind, behind or host or UNIX
+
+
+def public_scheme(request: Request) -> bytes:
+    """Return the scheme of the URL that the client has used."""
+    # A tunnel to a development node is not a trusted proxy, but it must be able to report the
+    # scheme. Like `Host`, the scheme is therefore only what the sender claims.
+    forwarded = request.getHeader(b"x-forwarded-proto") or b""
+    return b"https" if request.isSecure() or forwarded.startswith(b"https") else b"http"
+
+
+def public_host(request: Request) -> bytes:
+    """Return the host and the port of the URL that the client has used; empty if unknown."""
+    channel: Any = request.channel
+    policy: ConnectionPolicy = channel.site.policy
+    sender = getattr(request.getClientAddress(), "host", None)
+    forwarded = request.requestHeaders.getRawHeaders(b"x-forwarded-host", [])
+    return policy.public_host(sender, request.getHeader(b"host") or b"", forwarded)
 
 
 def count_client(request: Request, behind: str | None) -> bool:

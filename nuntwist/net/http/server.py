@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property, partial
 from typing import Any, Final, NamedTuple
 
@@ -38,6 +38,7 @@ from nuntwist.net.connection_limits import OVERLOADED, ConnectionPolicy
 from nuntwist.net.connection_slots import IdleState, slot_of
 from nuntwist.net.fast_reactor import postponed_reads
 from nuntwist.net.http import heads
+from nuntwist.net.http.handlers import HttpHandler
 from nuntwist.net.http.heads import HEAD_TOO_LARGE
 from nuntwist.net.http.request import HttpRequest
 from nuntwist.net.http.responses import plain_response
@@ -613,8 +614,7 @@ class HttpSite(Site):
 
     :param body_limit: the maximum size of a request body, in bytes.
     :param pipeline: its scheduler decides when input is parsed.
-    :param route_limit: returns the body limit of the route for a method and a URL, or None.
-    :param early_refusal: see ``AccountsProxy.early_refusal``.
+    :param handlers: the table of additional handlers; the first that takes a request gets it.
     :param health_response: see ``Monitoring.health_response``.
     :ivar frames: the WebSocket factory; None if this port accepts no WebSocket connections.
     :ivar connections: the open connections, as an ordered set.
@@ -632,8 +632,7 @@ class HttpSite(Site):
         reactor: Any,
         body_limit: int,
         pipeline: Pipeline,
-        route_limit: Callable[[bytes, bytes], int | None] | None = None,
-        early_refusal: Callable[[int, bool], bytes | None] = lambda *_: None,
+        handlers: Sequence[HttpHandler] = (),
         health_response: Callable[[bytes], bytes] | None = None,
     ) -> None:
         super().__init__(
@@ -650,9 +649,8 @@ class HttpSite(Site):
         self.frames: Any = None
         self.pipeline = pipeline
         self.body_limit = body_limit
-        self.early_refusal = early_refusal
+        self.handlers = handlers
         self.health_response = health_response
-        self._route_limit = route_limit
         self.connections: dict[HttpConnection, None] = {}
         self.is_stopping = False
 
@@ -669,8 +667,17 @@ class HttpSite(Site):
 
     def body_limit_of(self, method: bytes, target: bytes) -> int:
         """Return the maximum body size for a request to the given URL path and query."""
-        limit = self._route_limit(method, target) if self._route_limit else None
-        return self.body_limit if limit is None else limit
+        for handler in self.handlers:
+            if (limit := handler.body_limit(method, target)) is not None:
+                return limit
+        return self.body_limit
+
+    def early_refusal(self, unparsed: int, is_at_capacity: bool) -> bytes | None:
+        """Return the response with which a handler refuses a newcomer; None if none does."""
+        for handler in self.handlers:
+            if (refusal := handler.early_refusal(unparsed, is_at_capacity)) is not None:
+                return refusal
+        return None
 
     def log(self, request: Any) -> None:
         """Write no access log; important events are logged where they happen."""

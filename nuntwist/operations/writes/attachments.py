@@ -23,7 +23,6 @@ from nuntwist.database.file_records import FILE_FIELD, FileRecord, named_file, s
 from nuntwist.database.json_values import merge, parsed
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.files.signing import receipt_of
-from nuntwist.files.upload_limits import check_file
 from nuntwist.operations.writes.plan import Author, PlannedChange, WritePlan
 from nuntwist.protocol.calls.requests import StagedSet, Write
 
@@ -233,6 +232,22 @@ def _resembles_move(
         return False
     is_copied = any(item == after.get(name) != before.get(name) for name, item in original.items())
     return is_copied or original | {FILE_FIELD: None} == after | {FILE_FIELD: None}
+
+
+def check_file(rule: KeyRule, size: int, media_type: str) -> None:
+    """Raise CommandError unless a rule allows a file of this size and type."""
+    about = f'the rules for "{rule.template.text}"'
+    kind = ErrorKind.INVALID
+    if rule.file is None:
+        reason = f"{about} allow no files: add the setting `file`"
+    elif size > rule.file.max_bytes:
+        reason = f"{about} allow files of up to {rule.file.max_bytes:,} bytes"
+        kind = ErrorKind.TOO_LARGE
+    elif not rule.file.allows_type(media_type):
+        reason = f"{about} allow {', '.join(rule.file.types)}, and not {media_type}"
+    else:
+        return
+    raise CommandError(rule_error(rule, "write", reason, kind, "file.max_bytes"))
 
 
 def file_field(text: bytes | None) -> object:

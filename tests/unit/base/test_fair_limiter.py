@@ -14,9 +14,9 @@ from twisted.internet.task import Clock
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.app import App, Response
+from nuntwist.app.accounts.proxy import AccountsProxy
 from nuntwist.app.execution.executor import Execution
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
-from nuntwist.net.http.accounts_proxy import AccountsProxy
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.testing import Connection, MemoryNode
 from tests.support.memory_nodes.routes import Client, start
@@ -146,9 +146,7 @@ def accounts(running: Running) -> Send:
 
     node = MemoryNode()
     node.policy.trusted = TrustedProxies(["192.168.1.1"])
-    node.site.resource._accounts = AccountsProxy(
-        Mock(connect=connect), node.clock, Mock(), lambda: 0
-    )
+    node.site.handlers = [AccountsProxy(Mock(connect=connect), node.clock, Mock(), lambda: 0)]
     return lambda address: Client(node, "POST /accounts/token", address=address)
 
 
@@ -171,7 +169,7 @@ def hashing(running: Running) -> Send:
     [
         (files, "files.transfers.MAX_WAITING"),
         (routes, "app.routes.runner.MAX_WAITING"),
-        (accounts, "net.http.accounts_proxy.MAX_WAITING"),
+        (accounts, "app.accounts.proxy.MAX_WAITING"),
         (hashing, "access.tokens.secrets.TOTAL"),
     ],
 )

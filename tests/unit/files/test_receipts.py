@@ -10,10 +10,10 @@ import pytest
 from nuntwist.access.rule_compatibility import NEW_SETTINGS, refuse_unreadable
 from nuntwist.access.rules.parser import parse, stored_form
 from nuntwist.app import App, Context
+from nuntwist.app.uploads.operations import TICKET_SECONDS
 from nuntwist.base.limits import Limits
 from nuntwist.errors import CommandError
 from nuntwist.files.signing import receipt_of, ticket_of
-from nuntwist.operations.uploads import TICKET_SECONDS
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
 from tests.support.memory_nodes.rules import Site
 from tests.support.memory_sets.sites import World

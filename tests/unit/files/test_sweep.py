@@ -9,11 +9,11 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import capturedLogs, formatEvent
 
+from nuntwist.app.uploads.operations import TICKET_SECONDS
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.files import sweep
 from nuntwist.files.stores import FolderStore, MemoryStore
 from nuntwist.files.sweep import DAY_SECONDS, HOLD_SECONDS, SWEEP_SECONDS
-from nuntwist.operations.uploads import TICKET_SECONDS
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.backups import backup, restore

@@ -9,10 +9,10 @@ import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
 
+from nuntwist.app.accounts.proxy import AccountsProxy
 from nuntwist.net.busy_response import TRY_AGAIN_LATER
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.connection_slots import SlotPriority
-from nuntwist.net.http.accounts_proxy import AccountsProxy
 from nuntwist.testing import MemoryNode, MemoryTransport
 
 PROXY = "192.0.2.1"
@@ -34,8 +34,7 @@ class Site:
         self.limit = self.node.policy.connections
         self.forwarded = Mock(side_effect=lambda _: Deferred())
         accounts = AccountsProxy(Mock(connect=self.forwarded), self.node.clock, Mock(), lambda: 0)
-        self.node.site.resource._accounts = accounts
-        self.node.site.early_refusal = accounts.early_refusal
+        self.node.site.handlers = [accounts]
         self._has_proxy = has_proxy
 
     def send(self, number: int, request: str, port: str = "http") -> Any:

@@ -11,6 +11,7 @@ from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
 
 from nuntwist.commit.scheduler import MANY_ADDRESSES
+from nuntwist.net.http.handlers import HttpHandler
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.sessions.cpu_usage import NEWCOMERS
 from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport
@@ -159,16 +160,24 @@ def test_back_ends_and_health_checks_skip_the_crowd_but_a_flood_does_not() -> No
     assert rush.clock.now - began < 50 * MS
 
 
+class SlowAccounts(HttpHandler):
+    """Takes 2 ms for a token."""
+
+    def __init__(self, rush: Rush) -> None:
+        self._clock = rush.clock
+
+    def render(self, request: Any) -> Any:
+        if request.path != b"/accounts/token":
+            return None
+        self._clock.spend(2 * MS)
+        return b"token"
+
+
 def test_requests_for_first_tokens_do_not_overtake_admitted_clients() -> None:
     rush = Rush()
     scheduler = rush.scheduler
     scheduler.charge(scheduler.accounts.of("10.0.0.1"), MS)
-
-    def forward(*_: object) -> bytes:
-        rush.clock.spend(2 * MS)
-        return b"token"
-
-    rush.node.site.resource._accounts = Mock(render=forward)
+    rush.node.site.handlers = [SlowAccounts(rush)]
     crowd = [rush.connect(address(number), data=FIRST_TOKEN)[1] for number in range(200)]
     _, handshake = rush.connect("10.0.0.1")
     _, rest = rush.connect("10.0.0.1", data=b"GET /v1/db/d/keys/a HTTP/1.1\r\n\r\n")
@@ -204,7 +213,7 @@ def test_only_a_node_that_is_behind_skips_the_request_of_a_closed_connection(
 def test_the_renewals_of_a_crowd_do_not_starve_a_client_that_was_active() -> None:
     rush = Rush()
     rush.scheduler.charge(rush.scheduler.accounts.of("10.0.0.1"), MS)
-    rush.node.site.resource._accounts = Mock(render=lambda *_: rush.clock.spend(2 * MS) or b"")
+    rush.node.site.handlers = [SlowAccounts(rush)]
     for number in range(200):
         rush.connect(address(number), data=FIRST_TOKEN.replace(b": 0", b": 7") + b"token=t")
     _, rest = rush.connect("10.0.0.1", data=b"GET /v1/db/d/keys/a HTTP/1.1\r\n\r\n")

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from nuntwist.app.uploads.unfinished import UnfinishedUploads
 from nuntwist.database.database import LIFETIME_PREFIX
 from nuntwist.database.file_records import FILE_PREFIX
 from nuntwist.files.sweep import Sweeper
-from nuntwist.files.unfinished import UnfinishedUploads
 from nuntwist.testing import MemoryNode
 
 

@@ -13,11 +13,11 @@ from twisted.logger import capturedLogs, formatEvent
 from nuntwist import client
 from nuntwist.app import App, Database, Refused, Request, Response
 from nuntwist.app.routes import runner
+from nuntwist.app.routes.http import RouteHandler
 from nuntwist.net.http.console import console_paths
 from nuntwist.net.http.monitoring import ROUTES
 from nuntwist.net.http.nuntwist_js import MODULES
 from nuntwist.net.http.openapi import OPENAPI
-from nuntwist.net.origins import Origins
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.testing import Connection, MemoryNode
 from tests.support.memory_nodes.jobs import ask, new_app, schedule
@@ -315,7 +315,7 @@ def test_a_stop_lets_admitted_requests_finish_for_a_while(gate: Gate) -> None:
     node = start(blocking_app(gate))
     slow = Client(node, "GET /slow")
     quick = Client(node, "GET /quick")
-    finished = Deferred.fromCoroutine(node.node.routes.finish())
+    finished = Deferred.fromCoroutine(node.node.routes.drain())
     assert Client(node, "GET /quick").status == 503
     assert quick.wait()[0] == 200
     node.clock.advance(runner.GRACE_SECONDS + 0.1)
@@ -415,7 +415,7 @@ def test_only_listed_origins_may_read_the_responses_and_refusals_of_routes() -> 
         return Response(status=204, headers={"Access-Control-Allow-Origin": "*"})
 
     node = start(app)
-    node.site.resource.origins = Origins(["https://a.example"])
+    node.site.handlers = [RouteHandler(node.node.routes, ["https://a.example"], hosts=())]
     listed = "Origin: https://a.example"
     allowed = "access-control-allow-origin: https://a.example"
     asking = (

@@ -40,9 +40,16 @@ from nuntwist.base.fair_limiter import FairLimiter, Overloaded
 from nuntwist.commit.scheduler import MANY_ADDRESSES, SHORT_QUEUE, Scheduler
 from nuntwist.config import NodeConfig
 from nuntwist.net.fast_reactor import postponed_reads
-from nuntwist.net.http.app_routes import public_host, public_scheme
-from nuntwist.net.http.request import HttpRequest
+from nuntwist.net.http.handlers import HttpHandler
+from nuntwist.net.http.request import (
+    HttpRequest,
+    client_of,
+    count_client,
+    public_host,
+    public_scheme,
+)
 from nuntwist.net.http.responses import refuse_for_now, respond
+from nuntwist.net.http.router import FULL
 
 ACCOUNTS_ROOT: Final = b"/accounts/"
 TOKEN_PATH: Final = b"/accounts/token"
@@ -145,13 +152,15 @@ class _NewcomerLimiter(FairLimiter):
         self.start_waiting()
 
 
-class AccountsProxy:
+class AccountsProxy(HttpHandler):
     """A buffering reverse proxy, which runs in the reactor.
 
     :param endpoint: the client endpoint of the accounts server.
     :param keys: verify the token that a renewal presents.
     :param count_waiting: returns how many clients wait for the node itself.
     """
+
+    accepts_foreign_hosts = True
 
     def __init__(
         self, endpoint: Any, clock: Any, keys: ProviderKeys, count_waiting: Callable[[], int]
@@ -171,20 +180,21 @@ class AccountsProxy:
         self._keys = keys
         self._clock = clock
 
-    def render(self, request: HttpRequest, peer: str) -> int:
-        """Forward a request from the client address ``peer``, and send the response later."""
+    def render(self, request: HttpRequest) -> int | None:
+        if not request.target.startswith(ACCOUNTS_ROOT):
+            return None
+        behind, peer = client_of(request)
+        if not count_client(request, behind):
+            return refuse_for_now(request, 429, FULL)
         finished = request.notifyFinish()
         forwarded = Deferred.fromCoroutine(self._forward(request, peer))
         finished.addErrback(lambda _: forwarded.cancel())
         return NOT_DONE_YET
 
-    def early_refusal(self, unparsed: int, is_at_capacity: bool) -> bytes | None:
-        """Return the whole response for a newcomer who has to come back, and otherwise None.
-        It is sent without parsing the request, so that a crowd can be refused cheaply.
+    def body_limit(self, method: bytes, target: bytes) -> int | None:
+        return MAX_BODY if target.startswith(ACCOUNTS_ROOT) else None
 
-        :param unparsed: the number of addresses whose requests for a first token are not parsed.
-        :param is_at_capacity: whether the node has no connection or time for another page.
-        """
+    def early_refusal(self, unparsed: int, is_at_capacity: bool) -> bytes | None:
         if not (self._newcomers.is_too_long(unparsed) or is_at_capacity):
             return None
         seconds = self._newcomers.book_retry()
@@ -249,10 +259,8 @@ class AccountsProxy:
 
 def accounts_proxy(
     config: NodeConfig, reactor: Any, scheduler: Scheduler, keys: ProviderKeys
-) -> AccountsProxy | None:
-    """Return the proxy of a node; None if it is off."""
-    if config.accounts_proxy == "off":
-        return None
+) -> AccountsProxy:
+    """Return the proxy to the server at ``NUN_ACCOUNTS_URL``."""
     url = urlsplit(config.accounts_url)
     endpoint = HostnameEndpoint(reactor, url.hostname or "", url.port or 80)
 

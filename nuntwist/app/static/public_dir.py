@@ -22,8 +22,9 @@ from typing import Final
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from twisted.internet.defer import CancelledError
-from twisted.web.server import Request
+from twisted.web.server import NOT_DONE_YET, Request
 
+from nuntwist.app.static.gzip_cache import MAX_FILE_BYTES, GzipCache
 from nuntwist.base.addresses import peer_name
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.net.connection_limits import ConnectionPolicy
@@ -35,8 +36,10 @@ from nuntwist.net.http.downloads import (
     forget_file_headers,
     respond_empty,
 )
-from nuntwist.net.http.gzip_cache import MAX_FILE_BYTES, GzipCache
-from nuntwist.net.http.responses import wants_gzip
+from nuntwist.net.http.handlers import HttpHandler
+from nuntwist.net.http.request import HttpRequest, client_of, count_client
+from nuntwist.net.http.responses import refuse_for_now, wants_gzip
+from nuntwist.net.http.router import FULL, is_built_in
 
 INDEX: Final = "index.html"
 FALLBACK: Final = "200.html"
@@ -200,7 +203,7 @@ def _is_navigation(request: Request, names: Sequence[str]) -> bool:
     return not is_reserved and b"text/html" in (request.getHeader(b"accept") or b"")
 
 
-class PublicFiles:
+class PublicFiles(HttpHandler):
     """Serves the files of a directory for GET and HEAD requests.
 
     :param directory: its path. It may be missing, or be replaced while the node runs.
@@ -211,7 +214,14 @@ class PublicFiles:
         self._directory = directory
         self._queue = _DownloadQueue()
 
-    def serve(self, request: Request) -> bool:
+    def render(self, request: HttpRequest) -> int | None:
+        if request.method not in (b"GET", b"HEAD") or is_built_in(request.path):
+            return None
+        if not count_client(request, client_of(request)[0]):
+            return refuse_for_now(request, 429, FULL)
+        return NOT_DONE_YET if self._serve(request) else None
+
+    def _serve(self, request: Request) -> bool:
         """Respond to a request, at once or in chunks.
 
         :return: False if there is no file for it. The caller must then respond.

@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.net.http import accounts_proxy as proxy
+from nuntwist.app.accounts import proxy
 from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.proxy import TrustedProxies
@@ -30,10 +30,8 @@ class Site:
         self.clients_waiting = 0
         keys = mock.Mock(is_accounts_token=lambda text: text == b"valid")
         accounts = proxy.AccountsProxy(self, node.clock, keys, lambda: self.clients_waiting)
-        root = HttpResource(pipeline, accounts=accounts)
-        self.http = HttpSite(
-            root, node.policy, node.clock, 1 << 20, pipeline, root.route_limit, root.early_refusal
-        )
+        root = HttpResource(pipeline)
+        self.http = HttpSite(root, node.policy, node.clock, 1 << 20, pipeline, [accounts])
         self.upstream: list[Connection] = []
 
     def connect(self, factory: Any) -> Deferred[Any]:

@@ -12,16 +12,15 @@ from typing import Any, NamedTuple
 import pytest
 from twisted.internet.defer import Deferred
 
+from nuntwist.app.uploads.http import CATCH_UP_SECONDS
+from nuntwist.app.uploads.operations import CHUNK_BYTES, TICKET_SECONDS, URL_SECONDS
 from nuntwist.base.fair_limiter import FairLimiter
 from nuntwist.base.limits import Limits
 from nuntwist.database.file_records import FileRecord, record_key
 from nuntwist.files.signing import url_signature
 from nuntwist.files.stores import FolderStore
 from nuntwist.files.transfers import FILE_THREADS
-from nuntwist.files.upload_limits import CHUNK_BYTES
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.net.http.uploads import CATCH_UP_SECONDS
-from nuntwist.operations.uploads import TICKET_SECONDS, URL_SECONDS
 from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import nothing_fails
 from tests.support.memory_nodes.rules import Site
@@ -157,7 +156,7 @@ def test_the_checksum_of_a_receipt_is_signed_and_computed_once(site: Site, tmp_p
 def test_a_ticket_of_an_older_primary_gets_a_receipt_without_a_checksum(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nuntwist.operations.uploads.CHECKSUM_PENDING", "")
+    monkeypatch.setattr("nuntwist.app.uploads.operations.CHECKSUM_PENDING", "")
     receipt = put(site, ticket(site, 1), 0, b"a")["receipt"]
     assert receipt.count(".") == 1
     assert send(site, attach(site, receipt)).body == b"a"

@@ -17,6 +17,7 @@ from nuntwist.access.policy import Action
 from nuntwist.access.rules import value_checks
 from nuntwist.access.rules.definitions import KeyRule, Rules
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
+from nuntwist.app.uploads.quotas import UploadQuotas
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import (
@@ -28,9 +29,8 @@ from nuntwist.database.file_records import (
 from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
 from nuntwist.files.signing import ticket_of, url_signature
-from nuntwist.files.upload_limits import CHUNK_BYTES, UploadQuotas, check_file
 from nuntwist.operations.common import selected
-from nuntwist.operations.writes.attachments import merge_upload, value_to_keep
+from nuntwist.operations.writes.attachments import check_file, merge_upload, value_to_keep
 from nuntwist.operations.writes.growth import Cost
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import Writer
@@ -39,6 +39,8 @@ from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.calls.results import FileUrl, Written
 from nuntwist.sessions.session import Session
 
+CHUNK_BYTES: Final = 1 << 20
+"""The maximum size of one chunk of an upload."""
 TICKET_SECONDS: Final = 6 * 3_600
 """The time in which an upload must be finished, and its receipt be used."""
 URL_SECONDS: Final = 3_600

@@ -1,4 +1,4 @@
-"""The limits of an upload: the size and type of its file, and the quotas of all files."""
+"""The quotas that a new upload must fit."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from twisted.logger import Logger
 
 from nuntwist.access.rules.definitions import KeyRule, Rules
 from nuntwist.access.rules.visitor_policy import rule_error
+from nuntwist.app.uploads.unfinished import UnfinishedUploads
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_throttle import LogThrottle
@@ -24,10 +25,7 @@ from nuntwist.database.file_records import (
 from nuntwist.errors import ALREADY_LOGGED, CommandError, ErrorKind, counted
 from nuntwist.files.sweep import DAY_SECONDS, SWEEP_SECONDS
 from nuntwist.files.transfers import FileTransfers
-from nuntwist.files.unfinished import UnfinishedUploads
 
-CHUNK_BYTES: Final = 1 << 20
-"""The maximum size of one chunk of an upload."""
 FOLDER_QUOTA: Final = 4 << 30
 """The default ``file_quota`` in a folder, where the share of the free disk is a second limit."""
 S3_QUOTA: Final = 1 << 30
@@ -37,22 +35,6 @@ DISK_SHARES: Final = 4
 QUOTAS_PER_NETWORK: Final = 2
 """The unfinished uploads of an IPv6 /48 may reserve the quotas of this many addresses."""
 _logger = Logger()
-
-
-def check_file(rule: KeyRule, size: int, media_type: str) -> None:
-    """Raise CommandError unless a rule allows a file of this size and type."""
-    about = f'the rules for "{rule.template.text}"'
-    kind = ErrorKind.INVALID
-    if rule.file is None:
-        reason = f"{about} allow no files: add the setting `file`"
-    elif size > rule.file.max_bytes:
-        reason = f"{about} allow files of up to {rule.file.max_bytes:,} bytes"
-        kind = ErrorKind.TOO_LARGE
-    elif not rule.file.allows_type(media_type):
-        reason = f"{about} allow {', '.join(rule.file.types)}, and not {media_type}"
-    else:
-        return
-    raise CommandError(rule_error(rule, "write", reason, kind, "file.max_bytes"))
 
 
 def _wait_ms(files: StoredFiles, record: FileRecord, quota: int, room: int | None) -> int | None:

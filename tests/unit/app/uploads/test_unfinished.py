@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.app.uploads.unfinished import IDLE_SECONDS, POLL_SECONDS
 from nuntwist.base.limits import Limits
 from nuntwist.database.file_records import StoredFiles
 from nuntwist.files.stores import FolderStore
-from nuntwist.files.unfinished import IDLE_SECONDS, POLL_SECONDS
 from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.rules import Site

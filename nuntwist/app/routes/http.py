@@ -6,8 +6,8 @@ NUN_ALLOWED_ORIGINS get the CORS headers that let them read a response.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
 from urllib.parse import unquote
 
 from msgspec import json
@@ -25,23 +25,98 @@ from nuntwist.app.routes.runner import Routes
 from nuntwist.base.fair_limiter import Overloaded
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
-from nuntwist.net.http.request import HttpRequest
-from nuntwist.net.http.responses import PLAIN_TEXT, send_response
+from nuntwist.net.http.classic_commands import begins_with_command
+from nuntwist.net.http.handlers import HttpHandler
+from nuntwist.net.http.request import (
+    HttpRequest,
+    client_of,
+    count_client,
+    public_host,
+    public_scheme,
+)
+from nuntwist.net.http.responses import PLAIN_TEXT, cors_headers, refuse_for_now, send_response
 from nuntwist.net.http.rest_session import HttpExchange, Problem
+from nuntwist.net.http.router import FULL, is_rest_path, refuse_host, refuse_method
 from nuntwist.net.origins import FOREIGN_ORIGIN, Origins, sent_origin
+from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.jsonrpc import methods
 from nuntwist.protocol.jsonrpc.parameters import LoginParams
 
-
-def find_endpoints(routes: Routes | None, target: bytes) -> Mapping[str, Endpoint]:
-    """Return the application's routes for a request's URL path, by method."""
-    if routes is None or target.startswith(b"/v1/"):
-        return {}
-    return routes.table.find(_path_of(target))
+FOREIGN_ROUTE_HOST: Final = (
+    "routes do not respond to this host; name it with nun-db dev --allow-host, or in"
+    " NUN_ROUTE_HOSTS"
+)
 
 
-def report_misdirected(routes: Routes, request: HttpRequest, peer: str) -> None:
+class RouteHandler(HttpHandler):
+    """Takes the requests whose path has a route.
+
+    :param origins: the allowed origins of web pages.
+    :param hosts: the host names under which routes may be requested; empty for all.
+    """
+
+    accepts_foreign_hosts = True
+
+    def __init__(self, routes: Routes, origins: Sequence[str], hosts: Sequence[str]) -> None:
+        self._routes = routes
+        self._origins = Origins(origins)
+        self._hosts = Origins(hosts, local_only=bool(hosts))
+
+    def render(self, request: HttpRequest) -> int | None:
+        endpoints = self._find(request.target)
+        if not endpoints:
+            return None
+        host = (request.getHeader(b"host") or b"").decode("latin-1")
+        if not self._hosts.admit_host(host):
+            return refuse_host(request, host, is_rest=False, reason=FOREIGN_ROUTE_HOST)
+        behind, peer = client_of(request)
+        if not count_client(request, behind):
+            return refuse_for_now(request, 429, FULL)
+        return _serve_route(self._routes, endpoints, request, peer, self._origins)
+
+    def body_limit(self, method: bytes, target: bytes) -> int | None:
+        endpoint = self._find(target).get(method.decode("latin-1"))
+        return None if endpoint is None else endpoint.route.max_bytes
+
+    async def finish(self) -> None:
+        await self._routes.drain()
+
+    def _find(self, target: bytes) -> Mapping[str, Endpoint]:
+        """Return the routes for a request's URL path, by method."""
+        if target.startswith(b"/v1/"):
+            return {}
+        return self._routes.table.find(_path_of(target))
+
+
+class MisdirectedWrites(HttpHandler):
+    """Refuses a write that no route has taken, unless it is REST or classic commands.
+
+    The classic dialect responds with 200 even to an unknown command, so the sender of a webhook
+    with a mistyped URL would never retry it.
+    """
+
+    def __init__(self, routes: Routes, registry: Registry) -> None:
+        self._routes = routes
+        self._commands = registry.commands
+
+    def render(self, request: HttpRequest) -> int | None:
+        if request.method in (b"GET", b"HEAD", b"OPTIONS") or is_rest_path(request.path):
+            return None
+        content: Any = request.content
+        is_classic = request.method == b"POST" and request.path == b"/"
+        if is_classic and begins_with_command(content.getvalue(), self._commands):
+            return None
+        _report_misdirected(self._routes, request, client_of(request)[1])
+        if is_classic:
+            text = b"unknown command: this path accepts only classic commands\n"
+            return send_response(request, 400, text, cors_headers(request))
+        if request.path == b"/":
+            return refuse_method(request)
+        return send_response(request, 404, b"no route has this path\n", cors_headers(request))
+
+
+def _report_misdirected(routes: Routes, request: HttpRequest, peer: str) -> None:
     """Count and log a request that no route accepts, with the route that it probably meant."""
     path = _path_of(request.target)
     similar = routes.table.most_similar(path)
@@ -50,7 +125,7 @@ def report_misdirected(routes: Routes, request: HttpRequest, peer: str) -> None:
     request.channel.site.policy.report("misdirected", sender, advice)
 
 
-def serve_route(
+def _serve_route(
     routes: Routes,
     endpoints: Mapping[str, Endpoint],
     request: HttpRequest,
@@ -78,7 +153,7 @@ def serve_route(
         request.channel.site.policy.report("pages_refused", sender, FOREIGN_ORIGIN)
         return send_response(request, 403, FOREIGN_ORIGIN.encode() + b"\n")
     if method not in endpoints:
-        report_misdirected(routes, request, peer)
+        _report_misdirected(routes, request, peer)
         allowed = ", ".join(endpoints).encode()
         text = b"this path accepts only %b\n" % allowed
         return send_response(request, 405, text, (*PLAIN_TEXT, (b"allow", allowed)))
@@ -194,22 +269,6 @@ def _visitor_token(request: Request) -> str | None:
     if scheme.lower() == "bearer" and (is_jwt or anonymous_secret(token.encode())):
         return token
     return None
-
-
-def public_scheme(request: HttpRequest) -> bytes:
-    """Return the scheme of the URL that the client has used."""
-    # A tunnel to a development node is not a trusted proxy, but it must be able to report the
-    # scheme. Like `Host`, the scheme is therefore only what the sender claims.
-    forwarded = request.getHeader(b"x-forwarded-proto") or b""
-    return b"https" if request.isSecure() or forwarded.startswith(b"https") else b"http"
-
-
-def public_host(request: HttpRequest) -> bytes:
-    """Return the host and the port of the URL that the client has used; empty if unknown."""
-    policy: ConnectionPolicy = request.channel.site.policy
-    sender = getattr(request.getClientAddress(), "host", None)
-    forwarded = request.requestHeaders.getRawHeaders(b"x-forwarded-host", [])
-    return policy.public_host(sender, request.getHeader(b"host") or b"", forwarded)
 
 
 def _public_url(request: HttpRequest) -> str:

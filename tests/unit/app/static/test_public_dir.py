@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 import pytest
 
+from nuntwist.app.static import gzip_cache
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.net.http import gzip_cache
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport
 from tests.fuzz.target import nothing_fails
 

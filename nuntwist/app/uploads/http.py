@@ -20,8 +20,10 @@ from twisted.internet import defer
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
+from twisted.web.server import NOT_DONE_YET
 
 from nuntwist.access.tokens.login_throttle import address_of
+from nuntwist.app.uploads.operations import CHUNK_BYTES, URL_SECONDS
 from nuntwist.base.fair_limiter import Overloaded
 from nuntwist.commit.journal import Staleness
 from nuntwist.database.database import StoredDatabase
@@ -42,10 +44,10 @@ from nuntwist.net.http.downloads import (
     begin_download,
     forget_file_headers,
 )
-from nuntwist.net.http.request import HttpRequest, count_client
+from nuntwist.net.http.handlers import HttpHandler
+from nuntwist.net.http.request import HttpRequest, client_of, count_client
 from nuntwist.net.http.responses import respond, send_response
 from nuntwist.net.http.rest_session import TOO_MANY, Problem
-from nuntwist.operations.uploads import URL_SECONDS
 from nuntwist.pipeline.pipeline import Pipeline
 
 FILES_ROOT: Final = b"/v1/files/"
@@ -78,6 +80,24 @@ PREFLIGHT: Final = (
 MIN_READ_BYTES: Final = 64 << 10
 _PATH: Final = re.compile(rb"/v1/files/([^/]+)/([0-9a-f]{32})(/[^/]*)?")
 _logger = Logger()
+
+
+class UploadHandler(HttpHandler):
+    """Takes the requests below ``/v1/files/``."""
+
+    def __init__(self, files: FileTransfers, pipeline: Pipeline) -> None:
+        self._files = files
+        self._pipeline = pipeline
+
+    def render(self, request: HttpRequest) -> int | None:
+        if not request.path.startswith(FILES_ROOT):
+            return None
+        behind, peer = client_of(request)
+        FileRequest(request, self._files, self._pipeline, peer).render(behind)
+        return NOT_DONE_YET
+
+    def body_limit(self, method: bytes, target: bytes) -> int | None:
+        return CHUNK_BYTES if target.startswith(FILES_ROOT) else None
 
 
 class FileRequest:

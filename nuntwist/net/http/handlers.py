@@ -1,0 +1,35 @@
+"""The base class of the HTTP handlers that the application layer adds to those of the database."""
+
+from __future__ import annotations
+
+from nuntwist.net.http.request import HttpRequest
+
+
+class HttpHandler:
+    """A row of the table ``HttpSite.handlers``. It overrides the methods that it needs.
+
+    The router offers each request to the rows in their order, and handles those that none takes.
+    """
+
+    accepts_foreign_hosts = False
+    """Whether it is also offered the requests whose ``Host`` header the database refuses."""
+
+    def render(self, request: HttpRequest) -> int | None:
+        """Respond now or later, and return ``NOT_DONE_YET``; or return None to pass."""
+        return None
+
+    def body_limit(self, method: bytes, target: bytes) -> int | None:
+        """Return the maximum body size in bytes for a path and a query; or None to pass."""
+        return None
+
+    def early_refusal(self, unparsed: int, is_at_capacity: bool) -> bytes | None:
+        """Return the whole response for a newcomer who has to come back; or None to pass.
+        It is sent without parsing the request, so that a crowd can be refused cheaply.
+
+        :param unparsed: the number of addresses whose requests for a first token are not parsed.
+        :param is_at_capacity: whether the node has no connection or time for another page.
+        """
+        return None
+
+    async def finish(self) -> None:
+        """End the running requests, because the node has stopped listening."""
