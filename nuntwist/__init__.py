@@ -12,7 +12,7 @@ __version__ = "2.2.0"
 _MODULES = {
     "LocalDatabase": "nuntwist.operations.in_process.local_database",
     "NodeConfig": "nuntwist.config",
-    "NodeService": "nuntwist.server.service",
+    "NodeService": "nuntwist.composition",
     "make_tac_service": "nuntwist.tap",
 }
 __all__ = [*_MODULES]

@@ -1,7 +1,7 @@
 """Runs a node under twistd: the options of ``twistd nundb``, logging, and errors at the start.
 
 ``makeService`` reads options and environment into a NodeConfig, builds a
-:class:`nuntwist.server.program.NodeProgram` from it, and puts that into a
+:class:`nuntwist.programs.node_program.NodeProgram` from it, and puts that into a
 :class:`TwistdNode`, which handles what is special about twistd:
 
 - Logging. twistd uses the ILogObserver of the application, if there is one. ``setServiceParent``
@@ -336,7 +336,7 @@ def _make_program(settings: _NodeSettings, **extensions: Any) -> tuple[IService,
         require_unix("A node")
         config = settings if isinstance(settings, NodeConfig) else make_config(settings, os.environ)
         # Import late, because --help and errors about settings do not need the node.
-        from nuntwist.server.program import NodeProgram
+        from nuntwist.programs.node_program import NodeProgram
 
         node = NodeProgram(config, **extensions)
     except StartError as error:

@@ -218,7 +218,7 @@ def _measure(bench: Bench, tree: Path) -> dict[str, Side]:
         time.sleep(3)
         return {
             "idle": Side([server.anonymous_memory() / MIB]),
-            "application": Side([server.anonymous_memory("app_process") / MIB]),
+            "application": Side([server.anonymous_memory("nuntwist.app.process") / MIB]),
             "outage": Side([_outage(server, tree) for _ in range(bench.settings.rounds)]),
             "visitor": Side([_left_by_visitor(server, bench.settings.hostile)]),
         }

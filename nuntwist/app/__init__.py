@@ -1,19 +1,28 @@
-"""The application runtime, and the names that an application's ``functions.py`` imports.
+"""The application layer, and the names that an application's ``functions.py`` imports.
 
 An *application* is the server code of one database. docs/guide/functions.md has examples.
+:mod:`nuntwist.composition` adds this layer to the database, which never imports it.
 
-- ``application``    ``App``, whose decorators declare the functions
-- ``loading``        imports ``functions.py``
-- ``transactions/``  functions that clients call, and their ``Context``
+Read ``application`` first: it has ``App``, whose decorators declare the functions. Each feature has
+a folder:
+
+- ``transactions/``  functions that clients call
 - ``queries/``       functions whose results clients read or watch, and their ``QueryContext``
-- ``jobs/``          background jobs: scheduling, retries and cron
+- ``jobs/``          background jobs: their queue, their runs and their retries
 - ``routes/``        HTTP routes, such as webhooks
 - ``uploads/``       uploads and downloads of files
 - ``static/``        the static site
 - ``accounts/``      the connection to the accounts server
-- ``execution/``     what jobs and routes share: the fair queue, the threads and their ``db``
+- ``execution/``     what jobs and routes share: the threads and their ``db``
+- ``process/``       runs jobs and routes in a process of their own
 
-Read ``application`` first, then ``transactions/``.
+These modules load an application:
+
+- ``setup``          loads it into a node, and decides whether it needs a process
+- ``folder``         turns its folder into a plugin
+- ``loading``        imports its ``functions.py``
+- ``environment``    the working directory and the variables that its code sees
+- ``deployment``     stores its rules when a single node starts
 
 The application process imports this package too. To keep that process small, the exported classes
 import the node's sessions and operations only for type checking.

@@ -20,6 +20,9 @@ class NodePart:
     def become_primary(self) -> None:
         """Called when the node has won an election, before it logs the start of its epoch."""
 
+    async def finish(self) -> None:
+        """Awaited at the beginning of a graceful stop, while the node still accepts writes."""
+
     def step_down(self) -> None:
         """Called before the primary hands over its role, while it can still write. A primary that
         is replaced gets no such notice, so a part that writes must check ``Journal.refusal``."""

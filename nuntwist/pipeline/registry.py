@@ -1,16 +1,27 @@
 """The registry of everything a client can request: operations, commands and methods.
 
-Built-in parts and plugins are added in the same way. The dispatcher, ``help``, REST, the OpenAPI
-description and the reference (``make docs``) all read this one registry.
+Built-in parts, the application layer and plugins are added in the same way. The dispatcher,
+``help``, REST, the OpenAPI description and the reference (``make docs``) all read this one
+registry.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
+from nuntwist.errors import Error, ErrorKind
 from nuntwist.protocol.calls.call import INVALID, DeclaredOperation
 from nuntwist.protocol.classic.commands import BY_WORD, ClassicCommand
 from nuntwist.protocol.jsonrpc.methods import METHODS, Method
+
+APPLICATION_OPERATIONS: Final = (
+    *("call", "read_call", "watch_call", "functions", "function_errors"),
+    *("jobs", "schedule_job", "cancel_job", "retry_job", "discard_job"),
+    *("upload", "cancel_upload", "file_url"),
+)
+"""The operations that the JSON dialect names, but only the application layer implements."""
+_NO_APPLICATION_LAYER: Final = Error(ErrorKind.NOT_FOUND, b"this node has no application layer")
 
 
 class Registry:
@@ -24,6 +35,8 @@ class Registry:
 
     def __init__(self) -> None:
         self.operations = {INVALID: DeclaredOperation(lambda session: None, reads=False)}
+        refusal = DeclaredOperation(lambda *_: _NO_APPLICATION_LAYER, reads=False)
+        self.operations |= dict.fromkeys(APPLICATION_OPERATIONS, refusal)
         self.commands: dict[bytes, ClassicCommand] = dict(BY_WORD)
         self.methods: dict[str, Method] = dict(METHODS)
         self.write_kinds: set[str] = set()

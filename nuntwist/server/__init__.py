@@ -1,7 +1,7 @@
-"""Builds a node from its configuration, and starts and stops it.
+"""Builds the database of a node from its configuration, and starts and stops it.
 
-This is the only package where all parts meet. Other modules get the parts that they need as
-arguments. The life cycle of a node is:
+This is the only package where all parts of the database meet. Other modules get the parts that they
+need as arguments. The life cycle of a node is:
 
 1. Lock the data directory; check the log; open the snapshot storage.
 2. Recover: load the snapshots and replay the log.
@@ -15,7 +15,7 @@ A start that fails raises StartError with one sentence for the operator.
 
 In reading order:
 
-- ``service`` runs the life cycle; ``program`` adds signals and systemd for ``twistd nundb``.
+- ``service`` runs the life cycle.
 - ``data_loading`` is the step that recovers; ``thread_pools`` run what would block the reactor.
 - ``client_ports`` opens the ports, and disconnects their clients at the stop.
 - ``fatal_errors`` ends the process if the log or the state can no longer be trusted.
@@ -24,8 +24,6 @@ In reading order:
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
 - ``memory_budget`` divides the memory of the machine among data, indexes and clients.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
-- ``app_folder`` turns an application's folder into a plugin.
-- ``deployment`` stores that folder's rules when a single node starts.
 - ``logger`` writes the server log and the audit file; ``python_logging`` adds ``logging`` to it.
 - ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd, to
   ``nun-db dev`` or to a pytest fixture.
@@ -33,7 +31,5 @@ In reading order:
 - ``memory_warning`` logs that the data is close to its memory limit.
 - ``slow_steps`` logs what was running when the reactor was blocked.
 - ``workers/`` lets a node use several cores.
-- ``app_process/`` runs an application's jobs and routes in a process of their own.
-- ``children/`` supervises both kinds of child process.
-- ``restore_node``: the program of the private node that receives an offline restore.
+- ``children/`` supervises child processes.
 """

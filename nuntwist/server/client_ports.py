@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from nuntwist.app.accounts.proxy import accounts_proxy
-from nuntwist.app.routes.http import MisdirectedWrites, RouteHandler
-from nuntwist.app.static.public_dir import PublicFiles
-from nuntwist.app.uploads.http import UploadHandler
 from nuntwist.base.addresses import PROXIED, listening_name
 from nuntwist.base.clock import IClock
 from nuntwist.config import NodeConfig
@@ -46,8 +41,9 @@ CHECK_SECONDS: Final = 0.01
 class ClientPorts:
     """The TCP, WebSocket, HTTP and metrics ports of a node, with their factories.
 
+    :param handlers: the table of additional HTTP handlers.
     :param accept_peer: returns the protocol for another node that connects to the TCP port.
-    :param why_not_ready: returns what the application lacks, for ``/readyz``; or None.
+    :param why_not_ready: returns what the node still lacks, for ``/readyz``; or None.
     :param logger: the logger of the node's service.
     :ivar shared: the listening ports on which workers accept clients too.
     :ivar http_addresses: the addresses of the HTTP ports, once they are open.
@@ -60,6 +56,7 @@ class ClientPorts:
         node: Node,
         policy: ConnectionPolicy,
         *,
+        handlers: Sequence[HttpHandler],
         accept_peer: Callable[[], Any] | None,
         why_not_ready: Callable[[], str | None],
         reactor: Any,
@@ -102,14 +99,13 @@ class ClientPorts:
         self._router = HttpResource(
             pipeline, config.allowed_origins, self.monitoring.by_path, local_only
         )
-        public = os.path.abspath(config.public_dir) if config.app else config.public_dir
         self._http = HttpSite(
             self._router,
             policy,
             clock,
             config.max_body,
             pipeline,
-            http_handlers(config, node, reactor, public),
+            handlers,
             self.monitoring.health_response,
         )
         # The HTTP port also accepts WebSocket upgrades.
@@ -201,22 +197,6 @@ class ClientPorts:
         while site.connections and self._clock.seconds() < deadline:
             await deferLater(self._clock, CHECK_SECONDS)
         site.refuse_incomplete_requests()
-
-
-def http_handlers(
-    config: NodeConfig, node: Node, reactor: Any, public: str | None
-) -> list[HttpHandler]:
-    """Return the table of HTTP handlers, in the order of their precedence."""
-    scheduler = node.pipeline.scheduler
-    handlers: list[HttpHandler] = [UploadHandler(node.files, node.pipeline)]
-    if config.accounts_proxy == "on":
-        handlers.append(accounts_proxy(config, reactor, scheduler, node.provider_keys))
-    if node.apps:
-        handlers.append(RouteHandler(node.routes, config.allowed_origins, config.route_hosts))
-        handlers.append(MisdirectedWrites(node.routes, node.registry))
-    if public is not None:
-        handlers.append(PublicFiles(public, scheduler))
-    return handlers
 
 
 def check_keys_for_workers(config: NodeConfig) -> None:

@@ -2,11 +2,12 @@
 
 Time, files and the reactor are arguments. A test builds a node on a Clock with a log in memory;
 ``nuntwist.server.service`` builds the same node on a reactor with real files.
+:mod:`nuntwist.composition` adds the application layer to it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -18,15 +19,6 @@ from nuntwist.access.tokens.jwt import SigningKeys
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.access.tokens.openid import Fetch, ProviderKeys, no_network
 from nuntwist.access.tokens.secrets import ScryptSecrets
-from nuntwist.app.execution.executor import Executor
-from nuntwist.app.execution.threads import Threads, no_threads
-from nuntwist.app.jobs.operations import Jobs
-from nuntwist.app.queries.calls import Queries
-from nuntwist.app.routes.runner import Routes
-from nuntwist.app.transactions.calls import Functions
-from nuntwist.app.uploads.operations import FileOperations
-from nuntwist.app.uploads.quotas import UploadQuotas
-from nuntwist.app.uploads.unfinished import UnfinishedUploads
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import NodePart
@@ -69,7 +61,6 @@ from nuntwist.operations.admin.users import Users
 from nuntwist.operations.common import Hashing
 from nuntwist.operations.connection import ConnectionOperations
 from nuntwist.operations.in_process.local_database import LocalDatabase
-from nuntwist.operations.in_process.local_driver import CallFromThread
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.in_process.local_session import NodeSession
 from nuntwist.operations.key_expiry import Expiry
@@ -112,9 +103,6 @@ class Node:
     :param clock: its monotonic time drives timers. Its wall time dates log entries, and decides
         when keys and tokens expire and which write wins between linked sites.
     :param call_at_end: schedules a call for the end of the reactor's iteration.
-    :param call_from_thread: schedules a call in the reactor's thread, for jobs that run in threads.
-    :param executors: run the plain jobs and the routes of applications outside this process, by
-        the name of their database.
     :param is_new: whether this node has never had data; it may then start from snapshots alone.
     :param is_worker: whether this is a worker process, which runs no change listeners.
     :param plugins: objects that provide the interfaces of plugins.
@@ -151,8 +139,6 @@ class Node:
         clock: IClock,
         limits: Limits | None = None,
         call_at_end: Callable[[Callable[[], None]], object] | None = None,
-        call_from_thread: CallFromThread = no_threads,
-        executors: Mapping[bytes, Executor] | None = None,
         counters: Counters | None = None,
         is_new: bool = False,
         is_worker: bool = False,
@@ -213,7 +199,7 @@ class Node:
         self._add_monitoring()
         self._add_archives(first_transfer)
         self._add_operations()
-        self._add_local_access(call_from_thread, executors or {})
+        self._add_local_access()
         self.parts = self._list_parts(is_worker)
 
     def _unused_memory(self) -> int:
@@ -222,18 +208,15 @@ class Node:
 
     def _list_parts(self, is_worker: bool) -> list[NodePart]:
         return [
-            # The application's code stops before the sessions that it uses.
+            # Listeners, and the parts of ``add_parts``, stop before the sessions that they use.
             *(() if is_worker else self._listening),
             self.job_oversight,
-            self.jobs,
-            self.routes,
             self.local_requests,
             # Jobs and links note where an epoch begins, so they precede the other parts that write.
             self.links,
             # An aborted restore starts a recount, which the rules then cancel.
             self.archives,
             self.sweeper,
-            self.uploads,
             self.expiry,
             self.response_expiry,
             self.rules,
@@ -243,6 +226,11 @@ class Node:
             self.indexes,
             self.files,
         ]
+
+    def add_parts(self, *parts: NodePart) -> None:
+        """Add parts that use the database. Call this before recovery."""
+        position = self.parts.index(self.local_requests)
+        self.parts[position:position] = parts
 
     def _add_links(self, dial: dialer.Dial) -> None:
         """Build the parts that sync writes with linked sites."""
@@ -392,18 +380,15 @@ class Node:
             self.clock,
             restores.is_active,
         )
-        self.uploads = UnfinishedUploads(self.files, self.pipeline, self.sweeper)
         self.registry.add(Objects(self.catalogue, self.files, self.sweeper, restores))
 
     def _recount(self) -> None:
         if self.rules in self.parts:
             self.rules.recount_all()
 
-    def _add_local_access(
-        self, call_from_thread: CallFromThread, outside: Mapping[bytes, Executor]
-    ) -> None:
-        """Build the parts that run background jobs and HTTP routes, and that give plugins and an
-        embedding program in-process access to the data. Call this after ``_add_operations``."""
+    def _add_local_access(self) -> None:
+        """Build the parts that give plugins and an embedding program in-process access to the data.
+        Call this after ``_add_operations``."""
         catalogue = self.catalogue
         journal = self.journal
         scheduler = self.pipeline.scheduler
@@ -412,30 +397,6 @@ class Node:
         own = partial(NodeSession, self.pipeline)
         self.local_requests = LocalRequests(
             own, catalogue, journal, self.registry, limits.line, self.files, self.secrets
-        )
-        calls = self.plugin_calls
-        executors = {
-            name: outside.get(name) or Threads(call_from_thread, scheduler, self.counters)
-            for name in self.functions.apps
-        }
-        self.jobs = Jobs(
-            oversight=self.job_oversight,
-            info=self.info,
-            apps=self.functions.apps,
-            writer=self.writer,
-            requests=self.local_requests,
-            calls=calls,
-            executors=executors,
-            scheduler=scheduler,
-        )
-        self.registry.add(self.jobs)
-        self.routes = Routes(
-            rate_buckets=self.limits.rate_buckets,
-            apps=self.functions.apps,
-            requests=self.local_requests,
-            scheduler=scheduler,
-            executors=executors,
-            calls=calls,
         )
         self._listening = [
             Listening(
@@ -446,7 +407,7 @@ class Node:
                 journal=journal,
                 scheduler=scheduler,
                 info=info,
-                calls=calls,
+                calls=self.plugin_calls,
             )
             for plugin in filter(IChangeListener.providedBy, self.plugins)
         ]
@@ -459,9 +420,9 @@ class Node:
         """Register the built-in operations, then the commands of plugins."""
         signing_keys = SigningKeys(self.secrets)
         hashing = Hashing(self.secrets, self.catalogue, self.pipeline.batches.commit)
-        reads = Reads(self.journal, self.indexes, self.limits, self.clock)
+        self.reads = Reads(self.journal, self.indexes, self.limits, self.clock)
         writes = Writes(self.writer, self.catalogue, self.state, hashing, self.indexes)
-        watches = Watches(
+        self.watches = Watches(
             subscriptions=self.pipeline.subscriptions,
             changes=self.pipeline.changes,
             history=self._history,
@@ -479,16 +440,12 @@ class Node:
             return self.workers()
 
         self.registry.add(
-            reads,
+            self.reads,
             writes,
             self.archives,
             self.presence,
             self.rules,
-            watches,
-            FileOperations(
-                self.writer,
-                UploadQuotas(self.files, self.uploads, self.limits, self.counters, self.clock),
-            ),
+            self.watches,
             Conflicts(self.catalogue, self.arbitration, self.writer, self.journal, self.limits),
             ConnectionOperations(self.registry, self.pipeline.batches.concerns),
             Cluster(replica_set),
@@ -522,17 +479,12 @@ class Node:
         )
         add_methods(self.registry.methods)
         self.registry.write_kinds.update(KINDS)
-        self._add_plugin_operations(reads, watches)
+        self._add_plugin_commands()
 
-    def _add_plugin_operations(self, reads: Reads, watches: Watches) -> None:
-        """Register the functions of applications, and the commands of plugins."""
-        apps = filter(IApplication.providedBy, self.plugins)
-        self.functions = Functions(apps, reads, self.writer, self.plugin_calls)
-        self.registry.add(
-            self.functions,
-            Queries(self.functions, reads, watches, self.plugin_calls, self.refusals),
+    def _add_plugin_commands(self) -> None:
+        commands = PluginCommands(
+            self.registry, self.reads, self.writer, self.plugin_calls, self.apps
         )
-        commands = PluginCommands(self.registry, reads, self.writer, self.plugin_calls, self.apps)
         for provider in filter(ICommandProvider.providedBy, self.plugins):
             commands.add(provider)
 
@@ -629,6 +581,11 @@ class Node:
         for part in self.parts:
             part.become_primary()
         self.state.drop_staged(self.catalogue.staged())
+
+    async def finish(self) -> None:
+        """Let the parts finish their work, at the beginning of a graceful stop."""
+        for part in self.parts:
+            await part.finish()
 
     def step_down(self) -> None:
         """Let the parts make their last writes before another node becomes primary."""

@@ -1,17 +1,17 @@
-"""Builds a node from its configuration, and runs it as a service.
+"""Builds the database from its configuration, and runs it as a service.
 
-:class:`NodeService` is a node that may share its process with other services and other nodes. It
-has these steps:
+:class:`DatabaseService` is a node that may share its process with other services and other nodes.
+It has these steps:
 
 - ``privilegedStartService`` only reserves the ports, because twistd may still run as root.
 - ``startService`` opens the data directory, recovers, joins its replica set, listens, and starts
   the child services. If that fails, it raises a StartError with one sentence for the operator.
-- ``stopService`` gives running jobs a few seconds, hands over to another member, stops listening,
+- ``stopService`` lets the parts finish their work, hands over to another member, stops listening,
   sends the last responses, closes WebSockets with a close frame, takes a snapshot and closes the
   log.
 
 :mod:`nuntwist.server.client_ports` opens the ports, and disconnects their clients at the stop.
-:mod:`nuntwist.server.program` adds process-wide behaviour, such as signal handlers.
+:mod:`nuntwist.composition` extends these steps with the application layer.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from twisted.application.service import MultiService, Service
@@ -37,6 +36,7 @@ from nuntwist.base.heap import freeze_heap, tune_heap
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.base.metrics import Counters, NodeInfo
+from nuntwist.base.time_limit import TimeLimit
 from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
 from nuntwist.client.twisted import new_connection
 from nuntwist.cluster.full_sync import state_file
@@ -58,27 +58,20 @@ from nuntwist.interfaces import Engine, IOplog
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.fast_reactor import fast_loop
+from nuntwist.net.http.handlers import HttpHandler
 from nuntwist.net.listeners import share_port
 from nuntwist.net.reserved_ports import ReservedPort, reserve_ports
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.writes.conflicts import DecidedConflicts
-from nuntwist.server.app_folder import (
-    RULES_FILE,
-    app_plugins,
-    warn_of_env_file,
-    warn_of_other_rules,
-)
-from nuntwist.server.app_process.setup import AppSetup, set_up_app
-from nuntwist.server.children.record import ChildrenRecord, write_record
+from nuntwist.server.children.code_changes import Sources
 from nuntwist.server.client_ports import ClientPorts, check_keys_for_workers
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
 from nuntwist.server.data_loading import accept_loss, accept_torn_write, load_data
 from nuntwist.server.deleted_files import DeletedFiles
-from nuntwist.server.deployment import Deployment
 from nuntwist.server.fatal_errors import exit_after_exception, exit_after_log_failure
 from nuntwist.server.logger import AuditFile
-from nuntwist.server.memory_budget import memory_budget
+from nuntwist.server.memory_budget import MemoryBudget, memory_budget
 from nuntwist.server.memory_warning import MemoryWarning
 from nuntwist.server.node import Node
 from nuntwist.server.plugins import find_plugins
@@ -143,22 +136,10 @@ def _check_embedded_settings(config: NodeConfig) -> None:
             )
 
 
-class NodeService(MultiService):
-    """A node as a Twisted service, whose children are its listeners, timers and workers.
+class DatabaseService(MultiService):
+    """A node without the application layer. Its children are its listeners, timers and workers.
 
-    Nothing is opened before the service is started. Give it a parent with ``setServiceParent``, or
-    call :meth:`startService` and :meth:`stopService` yourself. It installs no signal handlers and
-    no log observer for its messages, and does not notify systemd. It leaves the garbage collector,
-    the reactor and the limit of open files as they are.
-
-    :param config: the configuration. Each node needs its own data directory and addresses.
-    :param reactor: the reactor to run on; None for the global one.
-    :param plugins: objects that provide ICommandProvider, IWriteValidator or IChangeListener. They
-        run after the installed plugins that ``config.plugins`` names.
-    :param oplog_factory: returns the operation log, not yet opened. It gets the positional
-        arguments of :class:`nuntwist.plugins.FileOplog`, which is the default.
-    :ivar node: the node, after the start.
-    :raise ConfigError: if a setting needs a process of its own, as ``function_timeout`` does.
+    The public subclass :class:`nuntwist.composition.NodeService` documents the arguments.
     """
 
     _logger = Logger()
@@ -170,9 +151,6 @@ class NodeService(MultiService):
     """Whether the data directory and the ports are open."""
     _started = False
     """Whether the node accepts requests from its own process."""
-    _creates_database = False
-    """Whether a deployment creates the application's database if it is missing."""
-    _deployment: Deployment | None = None
     node: Node
     _closing: contextlib.ExitStack
     _replicas: Replicas
@@ -238,8 +216,6 @@ class NodeService(MultiService):
         :raise StartError: if the node cannot start.
         """
         self._warn_of_settings(self.config.warnings)
-        if not self._is_worker:
-            warn_of_env_file(self.config)
         if self._plugins and self.config.workers > 1:
             raise StartError(
                 "Workers cannot be given plugins as objects: install the plugins and name them in"
@@ -254,16 +230,7 @@ class NodeService(MultiService):
             resolve_in_own_threads(self._reactor)
             end_forks_with_their_parent()
         with contextlib.ExitStack() as self._closing:
-            self._build()
-            load_data(self.node, self._files, self.config.dbs_dir, self._logger)
-            self._begin_audit()
-            self._join_set()
-            self._listen()
-            self._plan_workers()
-            self._add_timers()
-            self._replicas.connect()
-            # This comes last, so that few failures can follow it. No connection is accepted yet.
-            self._deploy_rules()
+            self._run_start_steps()
             # The start has succeeded, so postpone the cleanup callbacks until the node stops.
             self._closing = self._closing.pop_all()
         if not self._is_worker:
@@ -272,6 +239,19 @@ class NodeService(MultiService):
         freeze_heap()
         if not self._had_privileged_start:
             super().privilegedStartService()
+
+    def _run_start_steps(self) -> None:
+        """Each step registers its cleanup in ``_closing``. No connection is accepted yet."""
+        self._installed_plugins = find_plugins(self.config.plugins)
+        self._lock_directory()
+        self._build()
+        load_data(self.node, self._files, self.config.dbs_dir, self._logger)
+        self._begin_audit()
+        self._join_set()
+        self._listen()
+        self._plan_workers()
+        self._add_timers()
+        self._replicas.connect()
 
     def _add(self, child: Service) -> None:
         """Add a child service until the node stops, because the next start builds a new one."""
@@ -282,22 +262,22 @@ class NodeService(MultiService):
         for warning in warnings:
             self._logger.warn("{warning}", warning=warning)
 
+    def _lock_directory(self) -> None:
+        self._files = DiskFiles(self.config.dbs_dir)
+        self._files.ignore_in_git()
+        self._files.lock()
+        self._closing.callback(self._files.unlock)
+
     def _build(self) -> None:
+        self._build_node(memory_budget(self.config), Counters(), TimeLimit())
+
+    def _build_node(
+        self, budget: MemoryBudget, counters: Counters, time_limit: TimeLimit, *plugins: object
+    ) -> None:
+        """Open the log and the stores, and build a node with these additional plugins."""
         config = self.config
-        plugins = find_plugins(config.plugins)
-        files = self._files = DiskFiles(config.dbs_dir)
-        files.ignore_in_git()
-        files.lock()
-        self._closing.callback(files.unlock)
-        counters = Counters()
-        if self._owns_process and config.app:
-            self._app = set_up_app(config, counters, self._reactor, self._clock)
-        else:
-            self._app = AppSetup(config, app_plugins(config))
-        has_app_process = self._app.supervisor is not None
-        self._budget = memory_budget(config, has_app_process=has_app_process)
-        if config.app:
-            write_record(files, ChildrenRecord(has_app_process, config.accounts_proxy == "on"))
+        files = self._files
+        self._budget = budget
         identity = NodeIdentity(files, random.SystemRandom())
         state_file.clean_up(files)
         remove_worker_data(config.dbs_dir)
@@ -339,19 +319,17 @@ class NodeService(MultiService):
             ),
             clock=self._clock,
             call_at_end=None if self._fast_loop is None else self._fast_loop.call_at_end,
-            call_from_thread=self._reactor.callFromThread,
-            executors=self._app.executors,
             counters=counters,
             limits=node_limits(config, self._budget),
             is_new=identity.epoch == NO_EPOCH,
             first_transfer=int.from_bytes(os.urandom(3)),
             is_worker=self._is_worker,
-            plugins=[*plugins, *self._app.apps, *self._plugins],
+            plugins=[*self._installed_plugins, *plugins, *self._plugins],
             fetch=self._fetch,
             accounts_url=config.accounts_url,
             dial=self._dial,
             fatal=partial(exit_after_exception, self._logger),
-            time_limit=self._app.time_limit,
+            time_limit=time_limit,
             file_store=file_store,
             in_file_thread=self._threads("files", FILE_THREADS, daemon=is_bucket),
         )
@@ -426,14 +404,6 @@ class NodeService(MultiService):
         self._replicas.start()
         self._closing.callback(self._replicas.stop)
 
-    def _deploy_rules(self) -> None:
-        config = self._app.config
-        is_single = not config.replicate_addresses and not config.oplog_url
-        if config.app and config.deploy_rules == "single-node" and is_single:
-            rules_file = Path(config.app, RULES_FILE)
-            self._deployment = Deployment(self.node, self._files, config.app_database, rules_file)
-            self._deployment.begin(self._creates_database)
-
     def _world(self) -> World:
         return real_world(self.config, ConnectingReactor(self._reactor, self._clock), self._writing)
 
@@ -478,6 +448,7 @@ class NodeService(MultiService):
             config,
             self.node,
             self._policy,
+            handlers=self._http_handlers(),
             accept_peer=self._replicas.accept_peer,
             why_not_ready=self._why_not_ready,
             reactor=self._reactor,
@@ -489,8 +460,13 @@ class NodeService(MultiService):
         self._closing.callback(self._ports.listeners.stopService)
         self._ports.listen(self._inherited, self._reserved_ports)
 
+    def _http_handlers(self) -> list[HttpHandler]:
+        return []
+
     def _plan_workers(self) -> None:
-        config = self._app.config
+        self._add_workers(self.config, sources=())
+
+    def _add_workers(self, config: NodeConfig, sources: Sources) -> None:
         node = self.node
         if config.workers == 1:
             return
@@ -521,7 +497,7 @@ class NodeService(MultiService):
                 theirs,
                 node.info.address,
                 self._replicas.worker_key,
-                self._app.sources,
+                sources,
                 public_id=node.info.public_id,
             ),
             descriptors=[*sockets, load_file],
@@ -592,12 +568,9 @@ class NodeService(MultiService):
             self._fast_loop.install()
             self._closing.callback(self._fast_loop.uninstall)
         if self._owns_process and self.config.function_timeout:
-            self._app.time_limit.start(self.config.function_timeout)
-            self._closing.callback(self._app.time_limit.stop)
-        functions = self.node.functions
-        if self._owns_process and functions.apps:
-            functions.fatal_calls.open(self.config.dbs_dir, self.config.function_timeout)
-            self._closing.callback(functions.fatal_calls.close)
+            time_limit = self.node.plugin_calls.time_limit
+            time_limit.start(self.config.function_timeout)
+            self._closing.callback(time_limit.stop)
         self.node.start()
         super().startService()
         self._ready_notice = ReadyNotice(
@@ -608,28 +581,24 @@ class NodeService(MultiService):
 
     def _ready(self) -> None:
         if self._started:
-            # Compare the access rules with the application's rules file only once the node is
-            # ready, because its stored rules may be out of date until it has caught up.
-            self._ready_notice.ready.addCallback(
-                lambda _: warn_of_other_rules(self.config, self.node.catalogue)
-            )
             Deferred.fromCoroutine(self._finish_start())
 
     async def _finish_start(self) -> None:
         await self._start_children()
-        if self.running and self._deployment is not None:
-            await self._replicas.flush()
-            self._deployment.finish()
+        if self.running:
+            await self._record_start()
         if self.running:
             self._add(self._ready_notice)
 
     async def _start_children(self) -> None:
         """Wait for the child processes without which the node is not ready."""
-        await self._app.start()
+
+    async def _record_start(self) -> None:
+        """Record that the start has succeeded, before the node announces that it is ready."""
 
     def _why_not_ready(self) -> str | None:
-        """Return what the application lacks, beside a replica set that accepts writes."""
-        return "the application process is starting" if self._app.is_starting() else None
+        """Return what the node lacks, beside a replica set that accepts writes."""
+        return None
 
     def _notify(self, state: bytes) -> None:
         """Do nothing: an embedded node must not notify systemd. ``NodeProgram`` overrides this."""
@@ -662,11 +631,8 @@ class NodeService(MultiService):
         stop_began = self._clock.seconds()
         if isinstance(self._storage, DiskStorage):
             self._storage.begin_stop(time.monotonic)
-        supervisor = self._app.supervisor
-        if supervisor is not None:
-            supervisor.stop_spawning()
-        # Jobs and child services finish first, while they can still write.
-        await self.node.jobs.finish()
+        # Parts and child services finish first, while they can still write.
+        await self.node.finish()
         stopped_later = self._stopped_later()
         children = [child for child in reversed(self.services) if child not in stopped_later]
         await DeferredList([maybeDeferred(child.stopService) for child in children])
@@ -679,7 +645,7 @@ class NodeService(MultiService):
         await self._disconnect_clients(stop_began)
         # Nothing writes once the parts have stopped, so the flush covers the whole log.
         self.node.stop()
-        app_stopped = succeed(None) if supervisor is None else supervisor.stop()
+        children_stopped = self._stop_children()
         await self._replicas.flush()
         await self._replicas.stop()
         # Scheduled snapshots run until here, because they make room in a full log.
@@ -690,8 +656,12 @@ class NodeService(MultiService):
             await self._last_snapshot()
         if self._oplog.failed is None:
             self._replicas.record_stopped()
-        await app_stopped
+        await children_stopped
         self._logger.info("stopped")
+
+    def _stop_children(self) -> Deferred[Any]:
+        """Stop the child processes that the parts have used; fires when they have exited."""
+        return succeed(None)
 
     def _stopped_later(self) -> tuple[object, ...]:
         """Return the child services that have their own phase in the stop."""

@@ -35,6 +35,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.composition import ApplicationLayer
 from nuntwist.config import NodeConfig
 from nuntwist.files.stores import FileStore
 from nuntwist.interfaces import IOplog, IStorage
@@ -49,7 +50,6 @@ from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.net.websocket_frames import frame_size
 from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.protocol.framing import frame
-from nuntwist.server.client_ports import http_handlers
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, World
 from nuntwist.storage.data_directory import Files, MemoryFiles
@@ -357,13 +357,13 @@ class MemoryNode:
             storage=self.storage,
             secrets=ScryptSecrets(execute, rng.randbytes, log_n=1, sealing=password.encode()),
             clock=self.clock if skew is None else SkewedClock(self.clock, skew),
-            call_from_thread=self._from_threads.put,
             limits=limits,
             plugins=plugins,
             fetch=fetch,
             dial=dial,
             file_store=file_store,
         )
+        self.application = ApplicationLayer(self.node, self._from_threads.put, processes={})
         self.node.recover(files)
         config = NodeConfig(replicate_addresses=(self.node.info.address,) if in_set else ())
         identity = NodeIdentity(MemoryFiles(), rng)
@@ -395,7 +395,7 @@ class MemoryNode:
             clock,
             8 << 20,
             pipeline,
-            http_handlers(NodeConfig(), self.node, clock, public),
+            self.application.http_handlers(NodeConfig(), clock, public),
             health_response=self.monitoring.health_response,
         )
         self.site.frames = self.frames
@@ -415,9 +415,8 @@ class MemoryNode:
         :raise TimeoutError: if no thread makes a call within that time.
         """
         self.settle()
-        while not (
-            until() if until else not (self.node.jobs.running or self.node.routes.unfinished)
-        ):
+        layer = self.application
+        while not (until() if until else not (layer.jobs.running or layer.routes.unfinished)):
             try:
                 action = self._from_threads.get(timeout=timeout)
             except Empty:

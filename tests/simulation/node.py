@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any, NoReturn, TypeAlias
 
 from twisted.internet.defer import Deferred, execute
 
@@ -19,6 +19,7 @@ from nuntwist.cluster.bully.election.bully import Bully
 from nuntwist.cluster.bully.election.kinds import BullyElection
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.composition import ApplicationLayer
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError
 from nuntwist.interfaces import IOplog
@@ -269,6 +270,7 @@ class SimulatedNode:
             plugins=self.plugins,
             dial=self.dial,
         )
+        ApplicationLayer(self.node, _no_threads, processes={})
         self.node.recover(self.disk)
 
     def _make_replicas(self, identity: NodeIdentity) -> None:
@@ -364,3 +366,7 @@ def address_of(place: int) -> str:
 def pages_address_of(place: int) -> str:
     """Return the address of the WebSocket port of the node with the host number ``place``."""
     return f"node-{place}:3012"
+
+
+def _no_threads(action: object) -> NoReturn:
+    raise RuntimeError("a thread would make the simulation nondeterministic")

@@ -20,7 +20,8 @@ BASE = {"", "base", "errors", "interfaces", "settings", "config"}
 PURE = BASE | {"database", "access", "protocol"}
 PIPELINE = PURE | {"sessions", "commit", "watches", "pipeline"}
 OPERATIONS = PIPELINE | {"client", "files", "links", "storage", "signatures", "jobs", "operations"}
-TOP = OPERATIONS | {"net", "cluster", "server", "app"}
+DATABASE = OPERATIONS | {"net", "cluster", "server"}
+TOP = DATABASE | {"app", "composition", "programs"}
 
 MAY_IMPORT = {
     "base": set(),
@@ -47,9 +48,11 @@ MAY_IMPORT = {
     "accounts": {"base", "errors"},
     "client": set(),
     "pytest_plugin": {"client"},
-    "server": TOP,
-    "app": OPERATIONS | {"net"},
-    "plugins": TOP,
+    "server": DATABASE,
+    "plugins": DATABASE,
+    "app": DATABASE | {"accounts"},
+    "composition": DATABASE | {"app"},
+    "programs": TOP,
     "testing": TOP,
     "tap": TOP,
     "cli": TOP | {"tap", "accounts"},
@@ -134,6 +137,12 @@ def test_no_module_imports_the_reactor_at_load_time(path: Path) -> None:
     assert reactors(path.read_text(), package) == []
 
 
+def test_no_part_of_the_database_may_import_the_application_layer() -> None:
+    for part in DATABASE | {"plugins"}:
+        assert MAY_IMPORT[part] <= DATABASE, part
+    assert DATABASE.isdisjoint({"app", "accounts", "composition", "programs"})
+
+
 def test_no_two_parts_may_import_each_other() -> None:
     """This checks the table ``MAY_IMPORT`` itself."""
     for part, allowed in MAY_IMPORT.items():
@@ -174,6 +183,9 @@ def test_no_subfolders_of_a_part_import_each_other(part: str) -> None:
         ("nuntwist.pipeline.x", "from ..oplog import files"),
         ("nuntwist.pipeline.x", "def f():\n    from nuntwist.server import x"),
         ("nuntwist.protocol.x", "from nuntwist.pipeline.pipeline import Pipeline"),
+        ("nuntwist.server.node", "def f():\n    from nuntwist.app import App"),
+        ("nuntwist.net.http.router", "if TYPE_CHECKING:\n    import nuntwist.app.routes"),
+        ("nuntwist.server.service", "from nuntwist import NodeService"),
         ("nuntwist.base.log_entry", "from nuntwist.errors import X"),
     ],
 )
@@ -213,7 +225,7 @@ def test_a_backup_imports_neither_the_node_nor_the_client() -> None:
 def test_a_node_and_the_help_import_nothing_of_django() -> None:
     code = """
 import sys
-import nuntwist.cli, nuntwist.server.program, nuntwist.tap
+import nuntwist.cli, nuntwist.programs.node_program, nuntwist.tap
 for sys.argv in (["nun-db", "--help"], ["nun-db", "accounts", "--help"]):
     try:
         nuntwist.cli.main()
@@ -228,7 +240,7 @@ sys.exit(" ".join({"allauth", "django", "waitress"} & set(sys.modules)) or None)
 
 def test_the_application_process_imports_no_networking_and_no_operations_of_the_node() -> None:
     """These modules would raise the memory of each application process by more than half."""
-    code = "import sys, nuntwist.server.app_process.child; print(*sys.modules)"
+    code = "import sys, nuntwist.app.process.child; print(*sys.modules)"
     output = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, text=True)
     unwanted = {
         "OpenSSL",

@@ -43,14 +43,14 @@ class FakeNode(Service):
 def made(monkeypatch: pytest.MonkeyPatch) -> list[FakeNode]:
     """The fake nodes that were built in place of ``NodeProgram``."""
     nodes: list[FakeNode] = []
-    module = ModuleType("nuntwist.server.program")
+    module = ModuleType("nuntwist.programs.node_program")
 
     def make(config: NodeConfig, **extensions: object) -> IService:
         nodes.append(FakeNode(config))
         return nodes[-1]
 
     module.NodeProgram = make  # type: ignore[attr-defined]
-    monkeypatch.setitem(sys.modules, "nuntwist.server.program", module)
+    monkeypatch.setitem(sys.modules, "nuntwist.programs.node_program", module)
     for setting in SETTINGS:
         monkeypatch.delenv(setting.variable, raising=False)
     return nodes

@@ -4,5 +4,5 @@
 - ``async_database``   the ``db`` of an ``async`` job
 - ``scheduling``       ``db.schedule`` and ``db.cancel``
 - ``executor``         the interface for running plain ``def`` functions
-- ``threads``          the executor inside the node; ``server/app_process`` has the other one
+- ``threads``          the executor inside the node; ``app/process`` has the other one
 """

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
 from functools import partial
-from typing import NoReturn
 
 from twisted.python.failure import Failure
 
@@ -19,11 +17,6 @@ from nuntwist.app.execution.executor import Execution, Executor, NotStarted
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.operations.in_process.local_driver import CallFromThread, ThreadDriver
-
-
-def no_threads(action: Callable[[], object]) -> NoReturn:
-    """Stand in for ``call_from_thread`` on a node that has no way to run threads."""
-    raise RuntimeError("this node was built without call_from_thread")
 
 
 class Threads(Executor):

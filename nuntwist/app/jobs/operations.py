@@ -111,8 +111,7 @@ class Jobs(NodePart):
         return sum(len(runner.running) for runner in self._runners.values())
 
     async def finish(self) -> None:
-        """Start no more jobs, and wait up to ``GRACE_SECONDS`` for the running ones. Call this at
-        the beginning of a graceful shutdown, while the node still accepts writes."""
+        """Start no more jobs, and wait up to ``GRACE_SECONDS`` for the running ones."""
         clock = self._writer.clock
         deadline = clock.seconds() + GRACE_SECONDS
         for runner in self._runners.values():

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Mapping
 from typing import Final
 
 from msgspec import Raw, json, structs
@@ -44,9 +44,9 @@ class Functions:
     """
 
     def __init__(
-        self, apps: Iterable[App], reads: Reads, writer: Writer, calls: PluginCalls
+        self, apps: Mapping[bytes, App], reads: Reads, writer: Writer, calls: PluginCalls
     ) -> None:
-        self.apps = {app.name.encode(): app for app in apps}
+        self.apps = apps
         self.fatal_calls = FatalCalls()
         self._reads = reads
         self._writer = writer

@@ -11,6 +11,7 @@ import click
 
 from nuntwist import client
 from nuntwist.access.rules import parser
+from nuntwist.app.folder import RULES_FILE
 from nuntwist.base.addresses import is_postgresql
 from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.admin import report_invalid_values, warn_of_change, warn_of_rules
@@ -23,7 +24,6 @@ from nuntwist.cli.output import CliError, printable, remark, say
 from nuntwist.cli.python_client import admin, client_errors, sentence, when_replicated
 from nuntwist.cli.rule_lines import check_rules
 from nuntwist.cluster.shared_log.losses import REMEDY
-from nuntwist.server.app_folder import RULES_FILE
 
 
 @click.command()

@@ -17,6 +17,7 @@ import watchfiles
 
 from nuntwist import client
 from nuntwist.access.rules import parser
+from nuntwist.app.folder import RULES_FILE
 from nuntwist.cli.app.apply import store_rules
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.options import database_option, folder_argument
@@ -26,7 +27,6 @@ from nuntwist.cli.python_client import client_errors
 from nuntwist.client.child_node import ROUTINE_LINE, inherited_environment
 from nuntwist.client.env_file import ENV_FILE, env_file_variables, ignored_settings
 from nuntwist.config import NodeConfig
-from nuntwist.server.app_folder import RULES_FILE
 
 DATA_DIRECTORY: Final = ".nuntwist"
 POLL_MS: Final = 400

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from nuntwist.app.folder import RULES_FILE
 from nuntwist.cli.output import CliError, printable
 from nuntwist.cli.rule_lines import check_rules, read_rules
-from nuntwist.server.app_folder import RULES_FILE
 
 
 def checked_rules(folder: Path) -> str:

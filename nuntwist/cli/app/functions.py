@@ -10,10 +10,10 @@ from pathlib import Path
 
 from nuntwist import client
 from nuntwist.app import App
+from nuntwist.app.environment import call_in_folder, prepare_environment
 from nuntwist.app.loading import load_app
 from nuntwist.cli.output import CliError, printable
 from nuntwist.client.env_file import env_file_variables
-from nuntwist.server.app_process.environment import call_in_folder, prepare_environment
 
 
 def load_functions(folder: Path) -> App | None:

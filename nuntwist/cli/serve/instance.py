@@ -23,6 +23,8 @@ from twisted.internet.protocol import Factory
 
 from nuntwist.access.rule_compatibility import NEEDS_BUCKET
 from nuntwist.access.rules import parser
+from nuntwist.app.deployment import create_database
+from nuntwist.app.folder import RULES_FILE
 from nuntwist.base.addresses import in_short
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.postgresql import lacks_connections
@@ -36,8 +38,6 @@ from nuntwist.config import make_config
 from nuntwist.database.database import HAD_RULES_KEY
 from nuntwist.errors import CommandError, PostgresUnavailable, StartError
 from nuntwist.interfaces import Engine
-from nuntwist.server.app_folder import RULES_FILE
-from nuntwist.server.deployment import create_database
 from nuntwist.server.notify import notify_parent
 from nuntwist.storage.data_directory import UNUSABLE
 

@@ -19,8 +19,8 @@ from nuntwist.cli.serve.accounts import AccountsService, accounts_environment, a
 from nuntwist.cli.serve.restore_request import RestoreRequest
 from nuntwist.config import make_config
 from nuntwist.errors import StartError
+from nuntwist.programs.node_program import NodeProgram
 from nuntwist.server.fatal_errors import exit_with_failure
-from nuntwist.server.program import NodeProgram
 
 RESTORE_CHECK_SECONDS: Final = 0.25
 
@@ -52,7 +52,7 @@ class ServedNode(NodeProgram):
             import_module("nuntwist.net.http.fetch")
         super().__init__(make_config(options, os.environ), reactor)
         # A logger of the class would be named after the module __main__.
-        self._logger = Logger("nuntwist.server.program.NodeProgram", source=self)
+        self._logger = Logger("nuntwist.programs.node_program.NodeProgram", source=self)
         self._is_first = is_first
         self._accounts_listener = listener
         if listener is not None:

@@ -15,8 +15,8 @@ connections once it has caught up.
 The main process checks each worker twice a second. It replaces a worker that stays silent, and a
 worker that receives no checks reports that the node is not healthy.
 
-- ``supervisor`` starts, restarts and stops the workers; ``worker`` is the node in one of them, and
-  ``__main__`` its program.
+- ``supervisor`` starts, restarts and stops the workers. Each runs the whole node, with its
+  application, so its program is :mod:`nuntwist.programs.worker`.
 - ``balancing`` decides which processes accept new connections.
 - ``channel`` carries the calls between the two; ``relay`` runs the commands of operators in the
   main process.

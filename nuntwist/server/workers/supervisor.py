@@ -132,7 +132,7 @@ class WorkerProcess(ChildProcess):
         shutil.rmtree(self._plan.config.dbs_dir, ignore_errors=True)
         self.channel = Channel(self._handlers)
         try:
-            self._spawn("nuntwist.server.workers", self._plan, self.channel, self._descriptors)
+            self._spawn("nuntwist.programs.worker", self._plan, self.channel, self._descriptors)
         except OSError as error:
             self._on_end(f"could not be started ({error.strerror})")
         else:

@@ -248,8 +248,8 @@ class Program:
     """A replica set of two nodes in this process, with clients in a thread."""
 
     def __init__(self, reactor: Any) -> None:
+        from nuntwist.composition import NodeService
         from nuntwist.config import make_config
-        from nuntwist.server.service import NodeService
 
         # Make the connections use the fast reactor loop, as they do under twistd.
         NodeService._owns_process = True

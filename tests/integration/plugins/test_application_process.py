@@ -37,7 +37,7 @@ def wait_for(name):
     while not (DATA / name).exists():
         time.sleep(0.02)
 
-if "app_process" in sys.argv[0] and (DATA / "broken").exists():
+if "app/process" in sys.argv[0] and (DATA / "broken").exists():
     wait_for("fail")
     raise ValueError("no licence")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import threading
 
-from nuntwist.server.app_process.subprocesses import kill_awaited_subprocess
+from nuntwist.app.process.subprocesses import kill_awaited_subprocess
 from tests.support.processes.harness import wait_until
 
 

@@ -70,9 +70,7 @@ def test_the_first_node_accepts_writes_soon_although_its_peers_are_down(tmp_path
     took = []
     for number in range(TRIES):
         began = time.monotonic()
-        subprocess.run(
-            [sys.executable, "-c", "import nuntwist.server.service"], cwd=ROOT, check=True
-        )
+        subprocess.run([sys.executable, "-c", "import nuntwist.composition"], cwd=ROOT, check=True)
         limit = max(SERVES_WITHIN, time.monotonic() - began + AFTER_IMPORT)
         limit += FLUSHES * flush_seconds(tmp_path / "flushed")
         port, *dead = free_ports(3)

@@ -155,7 +155,7 @@ async def main(reactor):
         await node.stopService()
 
     # A node that owns the process changes all three.
-    from nuntwist.server.program import NodeProgram
+    from nuntwist.programs.node_program import NodeProgram
     node = NodeProgram(node.config)
     node.startService()
     after = state(reactor)

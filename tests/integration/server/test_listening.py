@@ -386,7 +386,7 @@ from twisted.internet import task
 from twisted.internet.defer import ensureDeferred
 from nuntwist.config import make_config
 from nuntwist.errors import StartError
-from nuntwist.server.service import NodeService
+from nuntwist.composition import NodeService
 
 def made(address, reactor):
     listeners = {"ws-address": "off", "http-address": "off", "tcp-address": address}

@@ -33,7 +33,7 @@ PRELOADED = (
     "twisted.application.app",
     "twisted.scripts._twistd_unix",
     "nuntwist.tap",
-    "nuntwist.server.program",
+    "nuntwist.programs.node_program",
     "boto3",
     "botocore.session",
 )

@@ -133,7 +133,7 @@ def routes(running: Running) -> Send:
     app = App("shop")
     app.route("/slow")(lambda db, request: Response())
     node = start(app)
-    node.node.routes._executors[b"shop"].start = execute
+    node.application.routes._executors[b"shop"].start = execute
     return lambda address: Client(node, "GET /slow", address=address)
 
 

@@ -28,6 +28,7 @@ def ports(node: MemoryNode) -> ClientPorts:
         NodeConfig(user="admin", password="a long password"),
         node.node,
         node.policy,
+        handlers=(),
         accept_peer=None,
         why_not_ready=lambda: None,
         reactor=MemoryReactorClock(),

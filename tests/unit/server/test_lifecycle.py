@@ -10,8 +10,10 @@ from tests.support.memory_nodes.plugins import set_with
 
 
 def test_each_part_of_a_node_is_listed() -> None:
-    node = MemoryNode().node
-    built = [part for part in vars(node).values() if isinstance(part, NodePart)]
+    memory_node = MemoryNode()
+    node = memory_node.node
+    attributes = [*vars(node).values(), *vars(memory_node.application).values()]
+    built = [part for part in attributes if isinstance(part, NodePart)]
     assert sorted(map(id, built)) == sorted(map(id, node.parts))
 
 

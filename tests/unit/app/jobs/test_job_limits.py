@@ -83,7 +83,7 @@ def test_neither_metrics_nor_a_new_primary_decode_all_jobs_in_one_step(
     assert decode.call_count == 0
     after_first_step = []
     node.node.job_oversight.become_primary()
-    node.node.jobs.become_primary()
+    node.application.jobs.become_primary()
     node.clock.callLater(0, lambda: after_first_step.append(decode.call_count))
     node.clock.advance(11)
     assert 7 <= after_first_step[0] < 20

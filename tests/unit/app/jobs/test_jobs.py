@@ -329,14 +329,18 @@ def test_a_release_stores_the_outcome_of_a_run_that_has_just_ended(
 ) -> None:
     order(node, count=2)
     mailer.waits[0].errback(Refused("No."))
-    assert node.node.jobs.running == 2
-    node.node.jobs.step_down()
-    assert (node.node.jobs.running, node.node.counters.jobs_failed, mailer.cancelled) == (0, 1, 1)
+    assert node.application.jobs.running == 2
+    node.application.jobs.step_down()
+    assert (node.application.jobs.running, node.node.counters.jobs_failed, mailer.cancelled) == (
+        0,
+        1,
+        1,
+    )
 
 
 def test_a_stop_cancels_runs_and_starts_no_more(node: MemoryNode, mailer: Mailer) -> None:
     ids = order(node)["value"]
-    node.node.jobs.stop()
+    node.application.jobs.stop()
     assert mailer.cancelled == 1
     order(node)
     node.clock.advance(5)

@@ -307,7 +307,7 @@ def test_a_clean_stop_stores_outcomes_and_does_not_penalise_unfinished_runs() ->
     node = start(worker.app, files)
     work(node, "quick")
     work(node, "slow")
-    finished = Deferred.fromCoroutine(node.node.jobs.finish())
+    finished = Deferred.fromCoroutine(node.application.jobs.finish())
     work(node, "late")
     node.clock.advance(3)
     worker.finish(node, "quick")

@@ -166,7 +166,7 @@ def test_a_client_that_leaves_while_its_token_is_verified_runs_no_route(
     client.close()
     keys.callback(None)
     node.clock.advance(1)
-    assert (client.status, node.node.routes.unfinished) == (None, 0)
+    assert (client.status, node.application.routes.unfinished) == (None, 0)
 
 
 def test_a_node_that_has_not_caught_up_does_not_judge_a_token(

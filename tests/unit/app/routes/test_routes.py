@@ -234,7 +234,7 @@ def test_a_flood_from_one_address_leaves_threads_for_others_and_for_jobs(
     for address in range(2, 20):
         Client(node, "GET /slow", address=address)
     schedule(node, "job")
-    node.run_threads(until=lambda: not node.node.jobs.running)
+    node.run_threads(until=lambda: not node.application.jobs.running)
     assert ask(node, "get", key="job")["value"] is True
     node.clock.advance(runner.WAIT_SECONDS + 0.1)
     assert [request.status for request in flood[7:9]] == [None, 503]
@@ -315,7 +315,7 @@ def test_a_stop_lets_admitted_requests_finish_for_a_while(gate: Gate) -> None:
     node = start(blocking_app(gate))
     slow = Client(node, "GET /slow")
     quick = Client(node, "GET /quick")
-    finished = Deferred.fromCoroutine(node.node.routes.drain())
+    finished = Deferred.fromCoroutine(node.application.routes.drain())
     assert Client(node, "GET /quick").status == 503
     assert quick.wait()[0] == 200
     node.clock.advance(runner.GRACE_SECONDS + 0.1)
@@ -415,7 +415,7 @@ def test_only_listed_origins_may_read_the_responses_and_refusals_of_routes() -> 
         return Response(status=204, headers={"Access-Control-Allow-Origin": "*"})
 
     node = start(app)
-    node.site.handlers = [RouteHandler(node.node.routes, ["https://a.example"], hosts=())]
+    node.site.handlers = [RouteHandler(node.application.routes, ["https://a.example"], hosts=())]
     listed = "Origin: https://a.example"
     allowed = "access-control-allow-origin: https://a.example"
     asking = (

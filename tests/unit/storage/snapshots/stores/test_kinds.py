@@ -91,7 +91,7 @@ def test_the_settings_select_the_s3_prefixes_to_read_from_and_write_to(
 def test_importing_the_server_and_the_cli_does_not_import_boto3() -> None:
     # Use a new process, because this one has already imported boto3.
     listed = "[m for m in sys.modules if m.startswith('boto')]"
-    code = f"import sys, nuntwist.server.service, nuntwist.cli; print({listed})"
+    code = f"import sys, nuntwist.composition, nuntwist.cli; print({listed})"
     ended = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True)
     assert (ended.stdout, ended.stderr) == ("[]\n", "")
 

@@ -23,15 +23,15 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater, react
 from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogBeginner
 
+from nuntwist.app.deployment import forget_lost_rules
 from nuntwist.base.addresses import NOWHERE
 from nuntwist.base.limits import Memory
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import NodeError, StartError
 from nuntwist.server.children.record import ChildrenRecord, read_record
-from nuntwist.server.deployment import forget_lost_rules
 from nuntwist.server.fatal_errors import exit_with_failure
 from nuntwist.server.memory_budget import memory_budget
-from nuntwist.server.service import NodeService
+from nuntwist.server.service import DatabaseService
 from nuntwist.settings import ACCOUNTS_URL
 from nuntwist.storage.backups.unloading import unload
 from nuntwist.storage.data_directory import DiskFiles
@@ -43,7 +43,7 @@ JOIN_SECONDS: Final = 0.05
 _IN_A_SET: Final = "This node belongs to a replica set: restore into its running primary."
 
 
-class RestoreNode(NodeService):
+class RestoreNode(DatabaseService):
     """A single node without an application, workers or public ports.
 
     :param replaced: the names of the databases that the restore replaces.

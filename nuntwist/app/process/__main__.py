@@ -39,7 +39,7 @@ def main() -> None:
     # When memory runs out, Linux should kill this process and not the node.
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000")
-    from nuntwist.server.app_process.child import run_application
+    from nuntwist.app.process.child import run_application
 
     run_application(pickle.loads(plan))
 

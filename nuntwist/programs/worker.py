@@ -27,7 +27,7 @@ def main() -> None:
     # second, during which an orphaned worker would keep the node's ports open.
     from twisted.internet import reactor
 
-    from nuntwist.server.workers.worker import run_worker
+    from nuntwist.programs.worker_node import run_worker
 
     run_worker(pickle.loads(plan), reactor)
 

@@ -18,6 +18,7 @@ from twisted.python.failure import Failure
 from zope.interface import provider
 
 from nuntwist.commit.replica_set import Obstacle
+from nuntwist.composition import NodeService
 from nuntwist.errors import StartError, outcome_unknown
 from nuntwist.server.children.supervision import adopt_socket
 from nuntwist.server.children.watchdog import Watchdog
@@ -26,7 +27,6 @@ from nuntwist.server.logger import LineWriter, make_observer, renderer, write_un
 from nuntwist.server.process_setup import CHANNEL, exit_without_waiting_for_threads
 from nuntwist.server.python_logging import capture_python_logging
 from nuntwist.server.replicas import World
-from nuntwist.server.service import NodeService
 from nuntwist.server.workers.balancing import LoadTable
 from nuntwist.server.workers.channel import Channel
 from nuntwist.server.workers.cleaning import clean_worker

@@ -14,10 +14,10 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.app.execution.executor import Execution, Executor, NotStarted, ProcessCrashed
+from nuntwist.app.process.messages import AppProcessPlan
+from nuntwist.app.process.process import AppProcess
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.metrics import Counters
-from nuntwist.server.app_process.messages import AppProcessPlan
-from nuntwist.server.app_process.process import AppProcess
 from nuntwist.server.children.supervision import MAX_DELAY, restart_delay
 
 MAX_PROCESSES: Final = 2

@@ -16,10 +16,7 @@ from twisted.logger import Logger, LogLevel
 from twisted.python.failure import Failure
 
 from nuntwist.app.execution.executor import Execution
-from nuntwist.base.clock import IClock
-from nuntwist.client.errors import Internal, NuntwistError
-from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
-from nuntwist.server.app_process.messages import (
+from nuntwist.app.process.messages import (
     LENGTH_BYTES,
     LOG_DESCRIPTOR,
     AppProcessPlan,
@@ -27,6 +24,9 @@ from nuntwist.server.app_process.messages import (
     RemoteFailure,
     encode,
 )
+from nuntwist.base.clock import IClock
+from nuntwist.client.errors import Internal, NuntwistError
+from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.server.children.code_changes import Sources, report_changed_sources
 from nuntwist.server.children.supervision import PIPE_SECONDS, ChildProcess, parse_log_line
 from nuntwist.server.children.watchdog import TICK_SECONDS
@@ -98,7 +98,7 @@ class AppProcess(ChildProcess):
     def spawn(self, plan: AppProcessPlan) -> None:
         """Start the process; raise OSError if that fails."""
         self._sources = plan.sources
-        self._spawn("nuntwist.server.app_process", plan, self._channel, ["r"])
+        self._spawn("nuntwist.app.process", plan, self._channel, ["r"])
         self._group = self.transport.pid
         self._channel.send("ping")
 

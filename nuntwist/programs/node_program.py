@@ -8,10 +8,10 @@ import signal
 
 from twisted.internet.defer import Deferred
 
+from nuntwist.composition import NodeService
 from nuntwist.server import notify
 from nuntwist.server.fatal_errors import exit_with_failure
 from nuntwist.server.process_setup import exit_without_waiting_for_threads
-from nuntwist.server.service import NodeService
 
 
 class NodeProgram(NodeService):

@@ -21,17 +21,17 @@ from zope.interface import provider
 from nuntwist.app import App, Database, Refused
 from nuntwist.app.execution.executor import Task
 from nuntwist.app.loading import load_app
-from nuntwist.base.error_reports import report_exception
-from nuntwist.errors import StartError
-from nuntwist.server.app_process.messages import (
+from nuntwist.app.process.messages import (
     LENGTH_BYTES,
     LOG_DESCRIPTOR,
     AppProcessPlan,
     ErrorReport,
     encode,
 )
-from nuntwist.server.app_process.relay import RelayDriver
-from nuntwist.server.app_process.subprocesses import kill_awaited_subprocess
+from nuntwist.app.process.relay import RelayDriver
+from nuntwist.app.process.subprocesses import kill_awaited_subprocess
+from nuntwist.base.error_reports import report_exception
+from nuntwist.errors import StartError
 from nuntwist.server.logger import record_of, write_unbuffered
 from nuntwist.server.process_setup import CHANNEL, end_forks_with_their_parent, exit_now
 from nuntwist.server.python_logging import capture_python_logging

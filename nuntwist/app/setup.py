@@ -9,19 +9,19 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 
 from nuntwist.app import App
-from nuntwist.base.clock import IClock
-from nuntwist.base.metrics import Counters
-from nuntwist.base.time_limit import TimeLimit
-from nuntwist.config import NodeConfig
-from nuntwist.server.app_folder import app_plugins
-from nuntwist.server.app_process.environment import (
+from nuntwist.app.environment import (
     StepsInFolder,
     call_in_folder,
     prepare_environment,
     with_real_paths,
 )
-from nuntwist.server.app_process.messages import AppProcessPlan
-from nuntwist.server.app_process.supervisor import AppSupervisor
+from nuntwist.app.folder import app_plugins
+from nuntwist.app.process.messages import AppProcessPlan
+from nuntwist.app.process.supervisor import AppSupervisor
+from nuntwist.base.clock import IClock
+from nuntwist.base.metrics import Counters
+from nuntwist.base.time_limit import TimeLimit
+from nuntwist.config import NodeConfig
 from nuntwist.server.children.code_changes import Sources, imported_sources
 
 

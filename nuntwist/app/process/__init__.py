@@ -5,10 +5,8 @@ and the retired process ends, with its subprocesses, once its other runs have fi
 
 In the node:
 
-- ``setup``        loads the application, and decides whether it needs a process
 - ``supervisor``   decides which processes exist, and which of them gets a run
 - ``process``      one process: its runs, their requests, its output and its health checks
-- ``environment``  the working directory and the variables that an application's code sees
 
 In the child:
 

@@ -12,10 +12,10 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from nuntwist.app.execution.executor import Execution, NotStarted, ProcessCrashed, Task
+from nuntwist.app.process.messages import LENGTH_BYTES, AppProcessPlan, encode
+from nuntwist.app.process.process import SILENT_SECONDS
+from nuntwist.app.process.supervisor import AppSupervisor
 from nuntwist.base.metrics import Counters
-from nuntwist.server.app_process.messages import LENGTH_BYTES, AppProcessPlan, encode
-from nuntwist.server.app_process.process import SILENT_SECONDS
-from nuntwist.server.app_process.supervisor import AppSupervisor
 
 
 class Child:

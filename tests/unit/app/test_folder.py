@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from nuntwist.app.folder import app_plugins
 from nuntwist.app.loading import load_app
 from nuntwist.cli.app.dev import source_files
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import ConfigError, StartError
-from nuntwist.server.app_folder import app_plugins
 
 
 @pytest.mark.parametrize(
