@@ -13,7 +13,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from nuntwist.app.accounts.proxy import accounts_proxy
+from nuntwist.app.accounts_proxy import accounts_proxy
 from nuntwist.app.deployment import Deployment
 from nuntwist.app.execution.executor import Executor
 from nuntwist.app.execution.threads import Threads

@@ -37,6 +37,8 @@ READY = b"r"
 WAITING = b"w"
 """What it sends before that, while it waits for PostgreSQL."""
 SQLITE_FILE = "accounts.sqlite3"
+SECRET_FILE = "secret"
+DATA_FILES = (SECRET_FILE, SQLITE_FILE)
 PENDING = "restored"
 """The folder in ``ACCOUNTS_DATA`` with restored accounts that ``nun-db serve`` must switch to."""
 LOOPBACK_NAMES = ("localhost", "127.0.0.1", "[::1]")
@@ -216,7 +218,7 @@ def open_data(directory: Path) -> str:
 
     :raises StartError: the directory cannot be written, or the secret cannot be read.
     """
-    path = directory / "secret"
+    path = directory / SECRET_FILE
     try:
         missing = [folder for folder in path.parents if not folder.exists()]
         directory.mkdir(parents=True, exist_ok=True)

@@ -3,8 +3,7 @@
 An *application* is the server code of one database. docs/guide/functions.md has examples.
 :mod:`nuntwist.composition` adds this layer to the database, which never imports it.
 
-Read ``application`` first: it has ``App``, whose decorators declare the functions. Each feature has
-a folder:
+Read ``application`` first: it has ``App``, whose decorators declare the functions. The features are:
 
 - ``transactions/``  functions that clients call
 - ``queries/``       functions whose results clients read or watch, and their ``QueryContext``
@@ -12,7 +11,7 @@ a folder:
 - ``routes/``        HTTP routes, such as webhooks
 - ``uploads/``       uploads and downloads of files
 - ``static/``        the static site
-- ``accounts/``      the connection to the accounts server
+- ``accounts_proxy`` forwards ``/accounts/*`` to the accounts server
 - ``execution/``     what jobs and routes share: the threads and their ``db``
 - ``process/``       runs jobs and routes in a process of their own
 

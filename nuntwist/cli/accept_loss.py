@@ -21,7 +21,7 @@ def accept_loss() -> None:
     if not is_postgresql(os.environ.get("NUN_OPLOG", "")):
         raise CliError("Set NUN_OPLOG=postgresql://... and NUN_SET_NAME as for the instances.")
     require_postgres_extra()
-    from nuntwist.cli.serve.stored_set import StoredSet
+    from nuntwist.programs.serve.stored_set import StoredSet
 
     with StoredSet.from_environment() as stored:
         if stored.has_lost_writes():

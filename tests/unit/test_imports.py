@@ -50,9 +50,9 @@ MAY_IMPORT = {
     "pytest_plugin": {"client"},
     "server": DATABASE,
     "plugins": DATABASE,
-    "app": DATABASE | {"accounts"},
+    "app": DATABASE,
     "composition": DATABASE | {"app"},
-    "programs": TOP,
+    "programs": TOP | {"accounts"},
     "testing": TOP,
     "tap": TOP,
     "cli": TOP | {"tap", "accounts"},
@@ -214,9 +214,10 @@ def test_the_command_line_loads_a_subcommand_when_it_is_used() -> None:
     assert (found.stdout, found.stderr) == ("\n", "")
 
 
-def test_a_backup_imports_neither_the_node_nor_the_client() -> None:
+@pytest.mark.parametrize("module", ["nuntwist.cli.app.backup", "nuntwist.cli.serve.restore"])
+def test_a_backup_or_restore_imports_neither_the_node_nor_the_client(module: str) -> None:
     """They would double the memory of a command that runs in the container of a full node."""
-    code = "import sys, nuntwist.cli.app.backup; print(*sys.modules)"
+    code = f"import sys, {module}; print(*sys.modules)"
     output = subprocess.check_output([sys.executable, "-c", code], cwd=ROOT, text=True)
     unwanted = {"asyncio", "django", "twisted", "nuntwist.client", "nuntwist.pipeline"}
     assert not unwanted & set(output.split())

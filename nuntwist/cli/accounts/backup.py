@@ -12,7 +12,6 @@ import os
 import shutil
 import sqlite3
 import tempfile
-import time
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -22,14 +21,12 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 
 import click
 
-from nuntwist.accounts.config import PENDING, SQLITE_FILE, PostgresLocation
+from nuntwist.accounts.config import DATA_FILES, SECRET_FILE, SQLITE_FILE, PostgresLocation
 from nuntwist.cli.accounts import store
 from nuntwist.cli.archive_files import STANDARD, file_errors, reading, scratch_directory, writing
 from nuntwist.cli.output import CliError, printable, say, shown
 from nuntwist.storage.data_directory import flush_to_disk, sync_directory
 
-_SECRET: Final = "secret"
-_FILES: Final = (_SECRET, SQLITE_FILE)
 _CHUNK_BYTES: Final = 1 << 20
 _DAMAGE: Final = (BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError)
 """What ``zipfile`` raises for a damaged file, depending on where the damage is."""
@@ -56,7 +53,7 @@ def copy_accounts(source: Path | PostgresLocation, file: str, force: bool) -> No
     else:
         with file_errors(str(source)):
             names = os.listdir(source)
-        if not set(_FILES) <= set(names):
+        if not set(DATA_FILES) <= set(names):
             raise CliError(printable(f"{source} has no data of an accounts server."))
     with writing(file, force) as write, ExitStack() as cleanup:
         with file_errors("a temporary file"):
@@ -94,7 +91,7 @@ def restore(file: str) -> None:
             raise CliError(printable(f"{data} is not empty: move its data away first."))
         with tempfile.TemporaryDirectory(dir=data) as temporary:
             unpack(file, Path(temporary), data.stat())
-            for name in _FILES:
+            for name in DATA_FILES:
                 os.rename(Path(temporary, name), data / name)
         sync_directory(str(data))
     say(printable(f"Restored the accounts into {data}."))
@@ -113,7 +110,7 @@ def import_into(target: PostgresLocation, directory: Path, may_replace: Callable
 
     :param may_replace: returns whether to discard the accounts that are there.
     """
-    secret = (directory / _SECRET).read_text(errors="replace")
+    secret = (directory / SECRET_FILE).read_text(errors="replace")
     schema = store.schema_at(target)
     schema.check_connection()
     with store.django_on(target, backup_file=directory / SQLITE_FILE):
@@ -139,32 +136,12 @@ def unpack(file: str, directory: Path, owner: os.stat_result) -> None:
         sync_directory(str(directory))
 
 
-def switch_to_pending(data: Path) -> Path:
-    """Replace the files of a stopped server by those in ``PENDING``, or raise CliError.
-    After a crash, another call completes the work.
-
-    :return: the folder to which the previous files were moved.
-    """
-    with file_errors(str(data)):
-        previous = Path(tempfile.mkdtemp(prefix=time.strftime("before-%Y-%m-%d-"), dir=data))
-        for name in _FILES:
-            restored = data / PENDING / name
-            if restored.exists():
-                # SQLite's write-ahead log must leave with its database.
-                for path in list(data.glob(f"{name}*")):
-                    path.rename(previous / path.name)
-                restored.rename(data / name)
-        sync_directory(str(previous))
-        sync_directory(str(data))
-    return previous
-
-
 def _export(source: PostgresLocation, temporary: Path) -> None:
     """Write the files of a backup of PostgreSQL into a temporary directory."""
     with store.django_on(source, backup_file=temporary / SQLITE_FILE):
         from nuntwist.accounts.transfer import export_accounts
 
-        (temporary / _SECRET).write_text(export_accounts())
+        (temporary / SECRET_FILE).write_text(export_accounts())
 
 
 def _copy_files(data: Path, temporary: Path) -> None:
@@ -182,14 +159,14 @@ def _copy_files(data: Path, temporary: Path) -> None:
     # older, intact backups with damaged ones.
     if verdict != "ok":
         raise CliError(printable(f"{data / SQLITE_FILE} is damaged: restore an earlier backup."))
-    with file_errors(str(data / _SECRET)):
-        shutil.copyfile(data / _SECRET, temporary / _SECRET)
+    with file_errors(str(data / SECRET_FILE)):
+        shutil.copyfile(data / SECRET_FILE, temporary / SECRET_FILE)
 
 
 def _pack(temporary: Path) -> Path:
     path = temporary / "backup.zip"
     with ZipFile(path, "w", ZIP_DEFLATED) as archive:
-        for name in _FILES:
+        for name in DATA_FILES:
             (temporary / name).chmod(0o600)
             archive.write(temporary / name, name)
     return path
@@ -202,7 +179,7 @@ def _extract(source: IO[bytes], directory: Path, owner: os.stat_result) -> None:
         them.
     """
     with ZipFile(source) as archive:
-        for name in _FILES:
+        for name in DATA_FILES:
             entry = archive.getinfo(name)
             # Detect a damaged ZIP header here. zipfile would raise an OSError for it, which would
             # be reported as a disk failure.

@@ -80,7 +80,7 @@ def _is_first_deployment(node: RemoteNode) -> bool:
     else:
         return False
     require_postgres_extra()
-    from nuntwist.cli.serve.stored_set import StoredSet
+    from nuntwist.programs.serve.stored_set import StoredSet
 
     with StoredSet.from_environment() as stored:
         if stored.has_lost_writes():

@@ -2,7 +2,7 @@
 
 Both run beside the server, with its environment. The folder of a backup has an ordinary archive
 with its files, and an ordinary backup of the accounts. A restore links the backup into the data
-directory, where the server finds it (:mod:`nuntwist.cli.serve.restore_request`).
+directory, where the server finds it (:mod:`nuntwist.programs.serve.restore_request`).
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.files.backups import FileRestore
 from nuntwist.cli.offline_restore import as_owner_of, check_disk_space, data_directory, private_node
 from nuntwist.cli.output import CliError, interruptible, printable, remark, say
-from nuntwist.cli.serve.restore_request import (
+from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
     OUTCOME,
     OUTPUT,

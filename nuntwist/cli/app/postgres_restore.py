@@ -1,8 +1,9 @@
 """``nun-db restore-app`` into PostgreSQL and S3, for an application that runs as instances.
 
 The replica set must be unused, so no instance runs, and the command starts a private node. A marker
-keeps instances from starting until everything is restored (:mod:`nuntwist.cli.serve.stored_set`).
-While the marker is there, another run replaces whatever an earlier one has left.
+keeps instances from starting until everything is restored
+(:mod:`nuntwist.programs.serve.stored_set`). While the marker is there, another run replaces
+whatever an earlier one has left.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from nuntwist.cli.files.backup_folder import BackupFolder
 from nuntwist.cli.files.backups import FileRestore
 from nuntwist.cli.offline_restore import private_node
 from nuntwist.cli.output import CliError, interruptible, say
-from nuntwist.cli.serve.stored_set import StoredSet
 from nuntwist.config import make_config
 from nuntwist.errors import NodeError
+from nuntwist.programs.serve.stored_set import StoredSet
 from nuntwist.server.children.record import FILE_NAME, ChildrenRecord, read_record, write_record
 from nuntwist.storage.data_directory import DiskFiles
 

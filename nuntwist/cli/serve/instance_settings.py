@@ -10,8 +10,8 @@ from nuntwist.accounts.config import PENDING, SQLITE_FILE, has_own_directory
 from nuntwist.base.addresses import is_postgresql
 from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.output import CliError, printable
-from nuntwist.cli.serve.restore_request import RestoreRequest
 from nuntwist.config import NodeConfig
+from nuntwist.programs.serve.restore_request import RestoreRequest
 
 
 def check_instance_settings(config: NodeConfig, environment: Mapping[str, str]) -> None:

@@ -8,14 +8,20 @@ from __future__ import annotations
 import os
 import sys
 import threading
+from pathlib import Path
 from typing import Any
 
 from twisted.application.service import Application
 from twisted.logger import globalLogBeginner
 
-from nuntwist.cli.serve.restore_request import PROGRAM, RestoreRequest
-from nuntwist.cli.serve.served_node import ServedNode, SingleNode
+from nuntwist.access.rules import parser
+from nuntwist.app.folder import RULES_FILE
+from nuntwist.cli.app.folder import checked_rules
+from nuntwist.cli.rule_lines import check_rules
+from nuntwist.cli.serve.accounts_settings import accounts_environment
 from nuntwist.errors import NodeError
+from nuntwist.programs.serve.restore_request import PROGRAM, RestoreRequest
+from nuntwist.programs.serve.served_node import ServedNode, ServePlan, SingleNode
 from nuntwist.server.notify import set_parent_socket
 from nuntwist.tap import TwistdNode
 
@@ -28,12 +34,22 @@ def _exit_with_restart_loop(channel: int) -> None:
 
 
 def _make_node(reactor: Any, url: str, is_first: bool) -> ServedNode:
+    rules_text = checked_rules(Path(os.environ["NUN_APP"]))
+    rules = parser.parse(rules_text, allow_loopholes=True)
+    environment = {}
+    if rules.accounts:
+        environment = accounts_environment(os.environ) | {"ACCOUNTS_NODE": url}
+    plan = ServePlan(rules_text, rules, environment, is_first)
     if not os.environ.get("NUN_OPLOG"):
-        return SingleNode(reactor, url, is_first, options={})
+        return SingleNode(reactor, plan, options={})
     # Import late, because psycopg is optional.
-    from nuntwist.cli.serve.instance import Instance
+    from nuntwist.programs.serve.instance import Instance
 
-    return Instance(reactor, url, is_first)
+    instance = Instance(reactor, plan)
+    if not instance.finds_data:
+        # Refuse these rules now. After a claim, the release command would need an instance.
+        check_rules(RULES_FILE, rules_text)
+    return instance
 
 
 def main(url: str, attempt: str) -> None:

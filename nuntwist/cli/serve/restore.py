@@ -20,14 +20,15 @@ from nuntwist.cli.accounts.store import served_directory
 from nuntwist.cli.app.backup import ACCOUNTS, restore_keys
 from nuntwist.cli.offline_restore import data_directory
 from nuntwist.cli.output import remark, say
-from nuntwist.cli.serve.restore_request import (
+from nuntwist.errors import NodeError
+from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
     OUTCOME,
     OUTPUT,
     SUCCESS,
     RestoreRequest,
 )
-from nuntwist.errors import NodeError
+from nuntwist.programs.serve.restored_accounts import switch_to_pending
 from nuntwist.server.children.record import ChildrenRecord, read_record, write_record
 from nuntwist.storage.data_directory import DiskFiles, make_directory, sync_directory
 
@@ -58,7 +59,7 @@ def _restore(request: RestoreRequest, is_served: bool) -> None:
             say("restored the accounts")
             if not is_served:
                 # The commands of `nun-db accounts` may run before the node does.
-                previous = accounts.switch_to_pending(accounts_data)
+                previous = switch_to_pending(accounts_data)
                 if os.listdir(previous):
                     say(f"the previous accounts are in {previous}")
         request.committing.unlink()

@@ -19,10 +19,10 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.python.failure import Failure
 
 from nuntwist.base import postgresql
-from nuntwist.cli.serve.stored_set import StoredSet
 from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.errors import EngineUnavailable, PostgresUnavailable, StartError
 from nuntwist.interfaces import Engine, LogPage
+from nuntwist.programs.serve.stored_set import StoredSet
 from nuntwist.testing.conformance.shared_log import SharedLogConformance
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.fault_proxy import FaultProxy

@@ -13,7 +13,7 @@ import httpx
 import psutil
 import pytest
 
-from nuntwist.cli.serve.restore_request import RestoreRequest
+from nuntwist.programs.serve.restore_request import RestoreRequest
 from tests.support.browsers.domain import Mail, served
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.ports import free_ports

@@ -17,7 +17,7 @@ from django.conf import settings
 from nuntwist.accounts import config, limits
 from nuntwist.accounts.limits import OnceAMinute
 from nuntwist.accounts.sign_up import SignUpPolicy
-from nuntwist.app.accounts import proxy as accounts_proxy
+from nuntwist.app import accounts_proxy
 from tests.support.accounts_server import CODE, LOGIN, Browser, Server, last_code
 from tests.support.accounts_server import server as server  # a fixture
 

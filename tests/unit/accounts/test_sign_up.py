@@ -19,7 +19,7 @@ from nuntwist.accounts.sign_up import SignUpPolicy
 from nuntwist.cli.app.processes import AccountsProcess
 from nuntwist.cli.domain import launch
 from nuntwist.cli.output import CliError
-from nuntwist.cli.serve.accounts import accounts_environment
+from nuntwist.cli.serve.accounts_settings import accounts_environment
 from tests.support.accounts_server import CODE, GITHUB, LOGIN, Browser, Server, last_code
 from tests.support.accounts_server import server as server  # a fixture
 from tests.support.documents import ROOT, blocks

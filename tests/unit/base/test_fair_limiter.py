@@ -14,7 +14,7 @@ from twisted.internet.task import Clock
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.app import App, Response
-from nuntwist.app.accounts.proxy import AccountsProxy
+from nuntwist.app.accounts_proxy import AccountsProxy
 from nuntwist.app.execution.executor import Execution
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
 from nuntwist.net.proxy import TrustedProxies
@@ -169,7 +169,7 @@ def hashing(running: Running) -> Send:
     [
         (files, "files.transfers.MAX_WAITING"),
         (routes, "app.routes.runner.MAX_WAITING"),
-        (accounts, "app.accounts.proxy.MAX_WAITING"),
+        (accounts, "app.accounts_proxy.MAX_WAITING"),
         (hashing, "access.tokens.secrets.TOTAL"),
     ],
 )

@@ -10,10 +10,12 @@ from twisted.internet.task import Clock
 
 from nuntwist.accounts.config import MALLOC_VARIABLES
 from nuntwist.base.metrics import Counters
-from nuntwist.cli.serve import accounts, peer_port
+from nuntwist.cli.serve.accounts_settings import accounts_environment
 from nuntwist.cli.serve.command import node_environment
 from nuntwist.config import make_config
 from nuntwist.errors import NodeError
+from nuntwist.programs.serve import accounts_supervisor as accounts
+from nuntwist.programs.serve import peer_port
 
 ADDRESS = "0.0.0.0:8080"
 ACCOUNTS = {"ACCOUNTS_ORIGIN": "https://app.test", "ACCOUNTS_MAIL": "smtp://mail.test"}
@@ -54,10 +56,10 @@ def test_the_volume_of_a_single_node_is_refused(tmp_path: Path, name: str) -> No
 def test_the_accounts_server_gets_only_the_url_that_it_uses() -> None:
     shared = {"NUN_SET_NAME": "shop", "PGSSLMODE": "require"} | MALLOC_VARIABLES
     of_image = SETTINGS | shared | {"ACCOUNTS_DATA": "/no-data/accounts"}
-    environment = accounts.accounts_environment(node_environment(of_image, ADDRESS))
+    environment = accounts_environment(node_environment(of_image, ADDRESS))
     assert environment == ACCOUNTS | shared | {"NUN_OPLOG": "postgresql://engine"}
     own_role = {"ACCOUNTS_POSTGRES_URL": "postgresql://accounts"}
-    assert accounts.accounts_environment(of_image | own_role) == ACCOUNTS | shared | own_role
+    assert accounts_environment(of_image | own_role) == ACCOUNTS | shared | own_role
 
 
 def test_the_accounts_server_starts_only_when_it_may(monkeypatch: pytest.MonkeyPatch) -> None:

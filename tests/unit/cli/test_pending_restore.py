@@ -15,7 +15,7 @@ from nuntwist.accounts.config import PENDING
 from nuntwist.cli.app import backup
 from nuntwist.cli.output import CliError
 from nuntwist.cli.serve import restore
-from nuntwist.cli.serve.restore_request import RestoreRequest
+from nuntwist.programs.serve.restore_request import RestoreRequest
 
 
 def script_attempts(monkeypatch: pytest.MonkeyPatch, *outcomes: str) -> None:

@@ -15,10 +15,12 @@ from nuntwist.base.time_limit import STUCK_STATUS
 from nuntwist.cli import nun_db
 from nuntwist.cli.app import entrypoint, init
 from nuntwist.cli.output import CliError
-from nuntwist.cli.serve import accounts, restart_loop
 from nuntwist.cli.serve import command as serve
+from nuntwist.cli.serve import restart_loop
+from nuntwist.cli.serve.accounts_settings import accounts_environment
 from nuntwist.config import NodeConfig
 from nuntwist.errors import NodeError
+from nuntwist.programs.serve import accounts_supervisor as accounts
 
 ADDRESS = "0.0.0.0:8080"
 ACCOUNTS = {"ACCOUNTS_ORIGIN": "https://app.test", "ACCOUNTS_MAIL": "smtp://mail.test"}
@@ -43,11 +45,11 @@ SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "NUN_DBS_DIR": "/
 def test_an_unfit_setting_is_named(setting: str) -> None:
     name, value = setting.split("=")
     with pytest.raises(NodeError, match=name):
-        accounts.accounts_environment(serve.node_environment(SETTINGS | {name: value}, ADDRESS))
+        accounts_environment(serve.node_environment(SETTINGS | {name: value}, ADDRESS))
 
 
 def test_the_accounts_server_inherits_no_secrets() -> None:
-    environment = accounts.accounts_environment(SETTINGS | {"STRIPE_KEY": "secret", "TZ": "UTC"})
+    environment = accounts_environment(SETTINGS | {"STRIPE_KEY": "secret", "TZ": "UTC"})
     assert "arena_max=1" in environment.pop("GLIBC_TUNABLES")
     assert environment == ACCOUNTS | {"TZ": "UTC", "ACCOUNTS_DATA": "/data/accounts"}
 

@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import Deferred
 
-from nuntwist.app.accounts.proxy import AccountsProxy
+from nuntwist.app.accounts_proxy import AccountsProxy
 from nuntwist.net.busy_response import TRY_AGAIN_LATER
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.connection_slots import SlotPriority

@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.app.accounts import proxy
+from nuntwist.app import accounts_proxy as proxy
 from nuntwist.net.http.router import HttpResource
 from nuntwist.net.http.server import HttpSite
 from nuntwist.net.proxy import TrustedProxies

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.cli.serve.lost_writes import record_accepted_losses, set_aside_lost_writes
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
+from nuntwist.programs.serve.lost_writes import record_accepted_losses, set_aside_lost_writes
 from nuntwist.storage.data_directory import DiskFiles
 
 

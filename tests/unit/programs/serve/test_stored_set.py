@@ -17,8 +17,8 @@ from nuntwist.base.postgresql import NO_RESPONSE
 from nuntwist.cli import main
 from nuntwist.cli.app import apply, postgres_restore
 from nuntwist.cli.output import CliError
-from nuntwist.cli.serve import instance, stored_set
 from nuntwist.errors import NodeError
+from nuntwist.programs.serve import instance, stored_set
 
 PASSWORD = "hidden-password"
 

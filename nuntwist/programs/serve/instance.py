@@ -14,6 +14,7 @@ import math
 import os
 import random
 import socket
+import sys
 import time
 from contextlib import ExitStack, suppress
 from typing import Any, Final
@@ -28,16 +29,14 @@ from nuntwist.app.folder import RULES_FILE
 from nuntwist.base.addresses import in_short
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.postgresql import lacks_connections
-from nuntwist.cli.output import remark
-from nuntwist.cli.rule_lines import check_rules
-from nuntwist.cli.serve.lost_writes import record_accepted_losses, set_aside_lost_writes
-from nuntwist.cli.serve.peer_port import external_address, open_peer_port
-from nuntwist.cli.serve.served_node import ServedNode
-from nuntwist.cli.serve.stored_set import StoredSet
 from nuntwist.config import make_config
 from nuntwist.database.database import HAD_RULES_KEY
 from nuntwist.errors import CommandError, PostgresUnavailable, StartError
 from nuntwist.interfaces import Engine
+from nuntwist.programs.serve.lost_writes import record_accepted_losses, set_aside_lost_writes
+from nuntwist.programs.serve.peer_port import external_address, open_peer_port
+from nuntwist.programs.serve.served_node import ServedNode, ServePlan
+from nuntwist.programs.serve.stored_set import StoredSet
 from nuntwist.server.notify import notify_parent
 from nuntwist.storage.data_directory import UNUSABLE
 
@@ -55,11 +54,12 @@ class Instance(ServedNode):
 
     The constructor blocks until the instance may start.
 
+    :ivar finds_data: whether PostgreSQL had data of the replica set before this start.
     :raise NodeError: if the rules or a setting are invalid, or PostgreSQL cannot be used.
     """
 
-    def __init__(self, reactor: Any, url: str, is_first: bool) -> None:
-        self._stored_set = _wait_for_postgres(is_first)
+    def __init__(self, reactor: Any, plan: ServePlan) -> None:
+        self._stored_set = _wait_for_postgres(plan.is_first)
         self._peer_socket: socket.socket | None = None
         local_host = self._stored_set.local_host
         config = make_config({}, os.environ)
@@ -67,12 +67,10 @@ class Instance(ServedNode):
             address = external_address(config, local_host)
         else:
             self._peer_socket, address = open_peer_port(local_host)
-        super().__init__(reactor, url, is_first, {"external-address": address})
-        if self._rules.has_files and not self.config.files:
+        super().__init__(reactor, plan, {"external-address": address})
+        if plan.rules.has_files and not self.config.files:
             raise StartError(f"{RULES_FILE} uses `file`, and {NEEDS_BUCKET}.")
-        if not self._stored_set.has_data():
-            # Refuse these rules now. After a claim, the release command would need an instance.
-            check_rules(RULES_FILE, self._rules_text)
+        self.finds_data = self._stored_set.has_data()
         self._accepted_losses = self._stored_set.accepted_losses()
         self._has_database: Deferred[None] = Deferred()
         self._start_timer = Timer(self._clock, START_CHECK_SECONDS, self._continue_start)
@@ -175,11 +173,11 @@ class Instance(ServedNode):
     def _store_first_rules(self) -> None:
         name = self.config.app_database
         try:
-            rules = parser.parse(self._rules_text)
+            rules = parser.parse(self._plan.rules_text)
             database = self.node.catalogue.by_name.get(name.encode())
             if database is None:
                 database = create_database(self.node, name)
-            self.node.rules.store(database, self._rules_text, rules)
+            self.node.rules.store(database, self._plan.rules_text, rules)
         except CommandError as error:
             self._start_timer.stopService()
             self._expelled(f"{RULES_FILE} cannot be deployed: {str(error).rstrip('.')}.")
@@ -243,5 +241,5 @@ def _wait_for_postgres(is_first: bool) -> StoredSet:
             reason = f"{error} This instance keeps trying{limit}."
         if reason not in reported:
             reported.add(reason)
-            remark(reason)
+            print(reason, file=sys.stderr, flush=True)
         time.sleep(RETRY_SECONDS)

@@ -6,44 +6,52 @@ import os
 import shutil
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from importlib import import_module
-from pathlib import Path
 from typing import Any, Final
 
-from twisted.logger import Logger
-
-from nuntwist.access.rules import parser
+from nuntwist.access.rules.definitions import Rules
 from nuntwist.base.lifecycle import Timer
-from nuntwist.cli.app.folder import checked_rules
-from nuntwist.cli.serve.accounts import AccountsService, accounts_environment, accounts_socket
-from nuntwist.cli.serve.restore_request import RestoreRequest
 from nuntwist.config import make_config
 from nuntwist.errors import StartError
 from nuntwist.programs.node_program import NodeProgram
+from nuntwist.programs.serve.accounts_supervisor import AccountsService, accounts_socket
+from nuntwist.programs.serve.restore_request import RestoreRequest
 from nuntwist.server.fatal_errors import exit_with_failure
 
 RESTORE_CHECK_SECONDS: Final = 0.25
+
+
+@dataclass(frozen=True)
+class ServePlan:
+    """What the command has read and checked for its node.
+
+    :ivar accounts_environment: the environment of the accounts server; empty without accounts.
+    :ivar is_first: whether this is the first start, which fails if the accounts server does. Later
+        the server is only retried, because the rest of the application works without it.
+    """
+
+    rules_text: str
+    rules: Rules
+    accounts_environment: Mapping[str, str]
+    is_first: bool
 
 
 class ServedNode(NodeProgram):
     """A node that creates its application's database, and runs an accounts server if the rules
     need one. The environment has its settings.
 
-    :param url: the URL at which the accounts server reaches this node.
-    :param is_first: whether this is the first start, which fails if the accounts server does. Later
-        the server is only retried, because the rest of the application works without it.
     :param options: options of a node, which override the environment.
-    :raise NodeError: if the rules or a setting are invalid.
+    :raise NodeError: if a setting is invalid.
     """
 
     _creates_database = True
     _accounts: AccountsService | None = None
 
-    def __init__(self, reactor: Any, url: str, is_first: bool, options: Mapping[str, str]) -> None:
-        self._rules_text = checked_rules(Path(os.environ["NUN_APP"]))
-        self._rules = parser.parse(self._rules_text, allow_loopholes=True)
+    def __init__(self, reactor: Any, plan: ServePlan, options: Mapping[str, str]) -> None:
+        self._plan = plan
         listener = None
-        if self._rules.accounts:
+        if plan.rules.accounts:
             listener = accounts_socket()
             os.environ["NUN_ACCOUNTS_URL"] = f"http://127.0.0.1:{listener.getsockname()[1]}"
             os.environ["NUN_ACCOUNTS_PROXY"] = "on"
@@ -51,18 +59,13 @@ class ServedNode(NodeProgram):
             # only then would block the node just when all pages return after a deployment.
             import_module("nuntwist.net.http.fetch")
         super().__init__(make_config(options, os.environ), reactor)
-        # A logger of the class would be named after the module __main__.
-        self._logger = Logger("nuntwist.programs.node_program.NodeProgram", source=self)
-        self._is_first = is_first
         self._accounts_listener = listener
-        if listener is not None:
-            self._accounts_environment = accounts_environment(os.environ) | {"ACCOUNTS_NODE": url}
 
     def _build(self) -> None:
         super()._build()
         if self._accounts_listener is not None:
             self._accounts = AccountsService(
-                self._accounts_environment,
+                self._plan.accounts_environment,
                 self._accounts_listener,
                 self._reactor,
                 self._clock,
@@ -96,7 +99,7 @@ class ServedNode(NodeProgram):
         await super()._start_children()
         if self._accounts is not None:
             has_started = await self._accounts.first_start
-            if self._is_first and self.running and not has_started:
+            if self._plan.is_first and self.running and not has_started:
                 self._logger.critical("The accounts server did not start.")
                 await self.stopService()
                 exit_with_failure()

@@ -8,7 +8,6 @@ sends a heartbeat every second, and is replaced if the heartbeats stop.
 from __future__ import annotations
 
 import os
-import re
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -24,11 +23,7 @@ from nuntwist.accounts import config as accounts_config
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.metrics import Counters
-from nuntwist.cli.accounts.extra import require_extra
-from nuntwist.cli.output import CliError, remark
-from nuntwist.client.env_file import ENV_FILE, read_variables
-from nuntwist.client.errors import Invalid
-from nuntwist.errors import StartError
+from nuntwist.programs.serve.restored_accounts import switch_to_pending
 from nuntwist.server.children.supervision import START_SECONDS, ChildProcess, restart_delay
 
 CHECK_SECONDS: Final = 0.25
@@ -40,50 +35,7 @@ HOLD_SECONDS: Final = 5.0
 """How long early requests are held while the first process may not be started."""
 STOP_SECONDS: Final = 10.0
 BACKLOG: Final = 1024
-_INHERITED: Final = re.compile(
-    r"(ACCOUNTS_|LC_|PYTHON|SSL_CERT_)\w+|(?i:(https?|no)_proxy)|NUN_APP|NUN_APP_DB"
-    r"|NUN_SET_NAME|HOME|LANG|LD_LIBRARY_PATH|PATH|REQUESTS_CA_BUNDLE|TMPDIR|TZ"
-)
-"""The variables that the accounts server inherits. Any other may hold a secret."""
 _logger = Logger("nuntwist.accounts")
-
-
-def accounts_environment(of_node: Mapping[str, str]) -> dict[str, str]:
-    """Return the part of the node's environment that the accounts server gets.
-
-    :raise NodeError: if a setting is missing, invalid or unfit for production.
-    """
-    require_extra()
-    environment = {name: text for name, text in of_node.items() if _INHERITED.fullmatch(name)}
-    if location := accounts_config.postgres_location(of_node):
-        environment[location.variable] = location.url
-        environment.pop("ACCOUNTS_DATA", None)
-        # These variables of libpq supply what the URL leaves out.
-        environment |= {name: text for name, text in of_node.items() if name.startswith("PG")}
-    elif not environment.get("ACCOUNTS_DATA"):
-        environment["ACCOUNTS_DATA"] = os.path.join(of_node["NUN_DBS_DIR"], "accounts")
-    if environment.get("ACCOUNTS_MAIL", "") in ("", "print"):
-        raise CliError("Set ACCOUNTS_MAIL to a mail server, such as smtps://USER:PASSWORD@HOST.")
-    _refuse_ignored_sign_up(environment)
-    if accounts_config.read(environment).is_development:
-        remark("Warning: ACCOUNTS_ORIGIN is a loopback address, so accounts have no rate limits.")
-    return environment | accounts_config.MALLOC_VARIABLES
-
-
-def _refuse_ignored_sign_up(environment: Mapping[str, str]) -> None:
-    """Raise ``CliError`` if sign-up would be open although the application's ``.env`` limits it."""
-    if "ACCOUNTS_SIGN_UP" in environment or "NUN_APP" not in environment:
-        return
-    try:
-        variables = read_variables(Path(environment["NUN_APP"], ENV_FILE))
-    except Invalid:
-        # The file is meant for development, so production does not depend on its being readable.
-        return
-    if variables.get("ACCOUNTS_SIGN_UP", "open") != "open":
-        raise CliError(
-            f"Set ACCOUNTS_SIGN_UP in the environment: serve takes no settings from {ENV_FILE}, so"
-            " anybody could sign up."
-        )
 
 
 def accounts_socket() -> socket.socket:
@@ -202,13 +154,7 @@ def _has_files(directory: Path) -> bool:
 
 
 def _switch_to_restored(directory: Path) -> None:
-    # Import late, because a node otherwise needs neither SQLite nor the code for backups.
-    from nuntwist.cli.accounts.backup import switch_to_pending
-
-    try:
-        previous = switch_to_pending(directory)
-    except CliError as error:
-        raise StartError(str(error)) from None
+    previous = switch_to_pending(directory)
     _logger.info("the accounts were restored; the previous ones are in {path}", path=previous)
 
 
