@@ -3,7 +3,8 @@
 An *application* is the server code of one database. docs/guide/functions.md has examples.
 :mod:`nuntwist.composition` adds this layer to the database, which never imports it.
 
-Read ``application`` first: it has ``App``, whose decorators declare the functions. The features are:
+Read ``application`` first: it has ``App``, whose decorators declare the functions. These are the
+features of the layer:
 
 - ``transactions/``  functions that clients call
 - ``queries/``       functions whose results clients read or watch, and their ``QueryContext``
