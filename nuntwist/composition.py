@@ -108,7 +108,7 @@ class NodeService(DatabaseService):
     """A node as a Twisted service, whose children are its listeners, timers and workers.
 
     Nothing is opened before the service is started. Give it a parent with ``setServiceParent``, or
-    call :meth:`startService` and :meth:`stopService` yourself. It installs no signal handlers and
+    call ``startService`` and ``stopService`` yourself. It installs no signal handlers and
     no log observer for its messages, and does not notify systemd. It leaves the garbage collector,
     the reactor and the limit of open files as they are.
 
