@@ -2,7 +2,7 @@
 
 There are two APIs. Code that may wait uses the Python client's ``Database``, whose requests then
 run inside the process instead of over a socket. Code that runs as part of a request uses the
-``Context`` of :mod:`nuntwist.app.transactions`.
+``Context`` of :mod:`nuntwist.operations.context`.
 
 - ``local_session``    a session without a socket, which gets its results as Python values
 - ``local_requests``   runs requests in order on such sessions
