@@ -1,7 +1,6 @@
 """File access for a node's data directory, which has no subdirectories.
 
-Tests and in-memory nodes use :class:`MemoryFiles`, which has the same methods and can inject a
-failure at any byte.
+Tests and in-memory nodes use :class:`MemoryFiles`, which has the same methods.
 """
 
 from __future__ import annotations
@@ -29,8 +28,6 @@ SPARE_NAME: Final = "spare"
 
 RESERVE: Final = 64 << 20
 """The bytes of disk space that the log preallocates, capped at a sixteenth of the disk."""
-IN_MEMORY_RESERVE: Final = 1 << 16
-"""The number of bytes that the log preallocates in a :class:`MemoryFiles`."""
 NEW: Final = ".new"
 """The suffix of the temporary file that atomically replaces a file."""
 WRITE_BACK_EVERY = 4 << 20
@@ -394,155 +391,55 @@ def write_all(handle: Handle, data: bytes) -> None:
     while data:
         written = handle.write(data)
         if not written:
-            raise _error(errno.ENOSPC)
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         data = data[written:]
-
-
-def _error(number: int) -> OSError:
-    return OSError(number, os.strerror(number))
 
 
 # -- in memory -----------------------------------------------------------------------------------
 
 
-class Stopped(Exception):
-    """Simulates that the process using a :class:`MemoryFiles` was killed at this point.
-
-    It is not an OSError, so no error handler catches it. The test does, and reopens the files.
-    """
-
-
 class MemoryHandle:
     """A file of a :class:`MemoryFiles`."""
 
-    def __init__(self, files: MemoryFiles, name: str) -> None:
-        self._files = files
-        self._data = files.contents.setdefault(name, bytearray())
+    def __init__(self, data: bytearray) -> None:
+        self._data = data
 
     @property
     def size(self) -> int:
         return len(self._data)
 
     def write(self, data: bytes) -> int:
-        files = self._files
-        try:
-            files.step("write")
-        except Stopped:
-            if files.steps - 1 == files.stop_at:
-                self._data += data[: len(data) // 2]
-            raise
-        taken = len(data) if files.at_most is None else min(len(data), files.at_most)
-        reserved = files.reserved.get(id(self._data), 0)
-        if files.room is not None:
-            taken = min(taken, files.room + reserved)
-            if data and not taken:
-                raise _error(errno.ENOSPC)
-            files.room -= max(0, taken - reserved)
-        if reserved:
-            files.reserved[id(self._data)] = max(0, reserved - taken)
-        self._data += data[:taken]
-        return taken
+        self._data += data
+        return len(data)
 
     def reserve(self, was_full: bool) -> int | None:
-        files = self._files
-        if files.room is not None:
-            missing = IN_MEMORY_RESERVE - files.reserved.get(id(self._data), 0)
-            if files.room < (2 * IN_MEMORY_RESERVE if was_full else missing):
-                return None
-            files.room -= missing
-        files.reserved[id(self._data)] = IN_MEMORY_RESERVE
         return 0
 
     def truncate(self, size: int) -> None:
-        self._files.step("truncate")
-        self._files.free(self._data, size)
         del self._data[size:]
-        # In this simulation, a truncation is durable without a flush.
-        synced = self._files.synced
-        synced[id(self._data)] = min(synced.get(id(self._data), 0), size)
 
     def write_back(self) -> None:
         pass
 
     def sync(self) -> None:
-        self._files.step("sync")
-        self._files.mark_synced(self._data)
+        pass
 
     def close(self) -> None:
         pass
 
 
 class MemoryFiles:
-    """An in-memory directory that simulates disk failures.
+    """A directory in memory, with the methods of :class:`DiskFiles`.
 
     :ivar contents: the content of each file.
-    :ivar failing: the calls that fail (open, write, truncate, sync, rename, remove), each with its
-        ``errno``.
-    :ivar room: bytes until the disk is full; None for no limit.
-    :ivar at_most: the maximum number of bytes that one write accepts; None for no limit.
-    :ivar there: False simulates that the directory was deleted or replaced.
-    :ivar made: the creation time that is reported for every file.
-    :ivar steps: the number of modifying calls so far.
-    :ivar stop_at: the number of modifying calls that succeed before a simulated crash; None for no
-        crash. An interrupted write is half done, and any other call has no effect.
-    :ivar synced: how many bytes of each file survive a power loss. The key is the ``id`` of the
-        file's buffer, which a rename does not change.
-    :ivar reserved: the bytes preallocated past the end of each file, with the same key.
     """
 
     def __init__(self) -> None:
         self.contents: dict[str, bytearray] = {}
-        self.failing: dict[str, int] = {}
-        self.room: int | None = None
-        self.at_most: int | None = None
-        self.there = True
-        self.made = 0
-        self.steps = 0
-        self.stop_at: int | None = None
-        self.synced: dict[int, int] = {}
-        self.reserved: dict[int, int] = {}
         self._locked = False
-
-    def step(self, call: str) -> None:
-        """Count a modifying call, and inject the failure that is configured for it.
-
-        :raise OSError: if the call is listed in ``failing``.
-        :raise Stopped: if ``stop_at`` is reached.
-        """
-        if (number := self.failing.get(call)) is not None:
-            raise _error(number)
-        self.steps += 1
-        if self.stop_at is not None and self.steps > self.stop_at:
-            raise Stopped
-
-    def mark_synced(self, data: bytearray) -> None:
-        """Mark the current content of a file as durable."""
-        self.synced[id(data)] = len(data)
-
-    def free(self, data: bytearray, size: int) -> None:
-        """Return the space that a file occupies beyond ``size`` bytes to the simulated disk."""
-        reserved = self.reserved.pop(id(data), 0)
-        if self.room is not None:
-            self.room += len(data) + reserved - size
-
-    def restart(self, *, power_lost: bool = False) -> None:
-        """Simulate a restart of the process. A power loss also discards all unflushed data."""
-        self.stop_at = None
-        self.failing.clear()
-        self._locked = False
-        if power_lost:
-            for data in self.contents.values():
-                del data[self.synced.get(id(data), 0) :]
-
-    def copy(self) -> MemoryFiles:
-        """A directory with the same files."""
-        copy = MemoryFiles()
-        for name, data in self.contents.items():
-            write_durably(copy, name, (bytes(data),))
-        return copy
 
     def is_there(self) -> bool:
-        return self.there
+        return True
 
     def names(self) -> list[str]:
         return sorted(self.contents)
@@ -551,44 +448,32 @@ class MemoryFiles:
         return len(self._there(name))
 
     def born(self, name: str) -> int:
-        return self.made
+        return 0
 
     def open_read(self, name: str) -> BinaryIO:
         """Open a copy of a file for reading, which does not reflect later changes."""
-        if (number := self.failing.get("open")) is not None:
-            raise _error(number)
         return io.BytesIO(bytes(self._there(name)))
 
     def append_to(self, name: str) -> Handle:
-        self.step("open")
-        return MemoryHandle(self, name)
+        return MemoryHandle(self.contents.setdefault(name, bytearray()))
 
     def create(self, name: str) -> Handle:
-        self.step("open")
-        self._forget(name)
         self.contents[name] = bytearray()
-        return MemoryHandle(self, name)
+        return MemoryHandle(self.contents[name])
 
     def overwrite(self, name: str, data: bytes) -> None:
-        """The data is durable at once, as if the kernel had written it before anything else."""
         content = self.contents.setdefault(name, bytearray())
         content[: len(data)] = data
-        self.mark_synced(content)
 
     def sync_names(self) -> None:
-        self.step("sync")
+        pass
 
     def rename(self, old: str, new: str) -> None:
-        data = self._there(old)
-        self.step("rename")
-        self._forget(new)
-        self.contents[new] = data
+        self.contents[new] = self._there(old)
         del self.contents[old]
 
     def remove(self, name: str) -> None:
         self._there(name)
-        self.step("remove")
-        self._forget(name)
         del self.contents[name]
 
     @contextmanager
@@ -596,7 +481,7 @@ class MemoryFiles:
         yield
 
     def lock(self) -> None:
-        """Lock the directory until ``unlock`` or ``restart``."""
+        """Lock the directory until ``unlock``."""
         if self._locked:
             raise StartError(IN_USE.format("in memory"))
         self._locked = True
@@ -606,11 +491,6 @@ class MemoryFiles:
 
     def is_locked(self) -> bool:
         return self._locked
-
-    def _forget(self, name: str) -> None:
-        if (data := self.contents.get(name)) is not None:
-            self.synced.pop(id(data), None)
-            self.free(data, 0)
 
     def _there(self, name: str) -> bytearray:
         if (data := self.contents.get(name)) is None:

@@ -29,12 +29,12 @@ from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, Replicas, SharedLogReplicas, World
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
 from nuntwist.testing.clock import Process, SkewedClock
 from tests.simulation.network import Network, SimulatedEndpoint
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.memory_engine import MemoryEngine
 
 CHECK_SECONDS = 2.0
@@ -128,8 +128,8 @@ class SimulatedNode:
         # would never get incremental snapshots (deltas).
         self.limits = Limits(arbiter_conflicts=2, deltas=100.0, delta_file=4096)
         self.address = address_of(place)
-        self.identity_files = MemoryFiles()
-        self.disk = MemoryFiles()
+        self.identity_files = SimulatedFiles()
+        self.disk = SimulatedFiles()
         self.identity_files.made = 1
         self._older = self.identity_files, self.disk
         self.wall_offset = 0.0

@@ -53,7 +53,7 @@ from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import DeclaredOperation
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.watch_set import ReadScope
-from nuntwist.storage.data_directory import Files, MemoryFiles
+from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.segment import Segment
 from nuntwist.storage.recovery import Recovery
 from nuntwist.watches.notifications import Notifications
@@ -62,6 +62,7 @@ from tests.simulation.clients.pages import Page
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate
 from tests.support.cases import find_seed
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.memory_engine import StoredLog
 
 pytestmark = pytest.mark.many_cases
@@ -367,7 +368,7 @@ def forget_the_version_before(patch: Patch) -> None:
 def trust_restored_files(patch: Patch) -> None:
     """Planted bug: a member that was restored from an old copy votes as if its log were
     complete."""
-    patch.setattr(MemoryFiles, "born", lambda self, name: 0)
+    patch.setattr(SimulatedFiles, "born", lambda self, name: 0)
 
 
 def revive_the_lease(patch: Patch) -> None:

@@ -15,12 +15,12 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.segment import UNFLUSHED
 from nuntwist.testing import MemoryOplog
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 
-class FaultyFiles(MemoryFiles):
+class FaultyFiles(SimulatedFiles):
     """An in-memory directory in which selected calls fail.
 
     :ivar calls: how often each operation has been called.

@@ -9,9 +9,9 @@ from twisted.internet.defer import Deferred, execute
 
 from nuntwist.base.limits import Limits
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import LineConnection, MemoryNode
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 FULL = "error storage unavailable: No space left on device \n"
 
@@ -51,7 +51,7 @@ class LateNode(MemoryNode):
     def __init__(
         self, durability: str = "disk", limits: Limits | None = None, strategy: str = "none"
     ) -> None:
-        self.files = MemoryFiles()
+        self.files = SimulatedFiles()
         self.threads = Threads()
         self.log: IOplog = FileOplog(self.files, 1, self.threads, durability=durability)
         super().__init__(self.log, limits=limits)

@@ -12,29 +12,31 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import VALUE, VERSION
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.flushed_index import forget_flushed
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import segment_name
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import HeapClock, LineConnection, MemoryNode
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 LOG = segment_name(1)
 State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
 
 
-def start(files: MemoryFiles, log_limit: int = 1 << 30, limits: Limits | None = None) -> MemoryNode:
+def start(
+    files: SimulatedFiles, log_limit: int = 1 << 30, limits: Limits | None = None
+) -> MemoryNode:
     """Start a node from the log and snapshots in ``files``."""
     oplog = FileOplog(files, 1, limit=log_limit)
     return MemoryNode(oplog, DiskStorage(files, maybeDeferred), limits=limits)
 
 
-def killed(files: MemoryFiles, log_bytes: int | None = None) -> MemoryFiles:
+def killed(files: SimulatedFiles, log_bytes: int | None = None) -> SimulatedFiles:
     """Copy the files as a killed process leaves them, truncating the log to ``log_bytes``.
 
     A truncated log has no record of its flushed index, as if its end had never been flushed.
     """
-    left = MemoryFiles()
+    left = SimulatedFiles()
     left.contents = {name: bytearray(data) for name, data in files.contents.items()}
     if log_bytes is not None:
         del left.contents[LOG][log_bytes:]
@@ -42,7 +44,7 @@ def killed(files: MemoryFiles, log_bytes: int | None = None) -> MemoryFiles:
     return left
 
 
-def recover(files: MemoryFiles) -> list[int | Failure]:
+def recover(files: SimulatedFiles) -> list[int | Failure]:
     """Recover a node from ``files`` without starting it.
 
     Return a list whose only item is the number of replayed log entries, or the ``Failure``.

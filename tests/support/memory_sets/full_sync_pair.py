@@ -32,11 +32,11 @@ from nuntwist.cluster.log import SetLog
 from nuntwist.cluster.peers.frames import FrameReader, PeerMessage, encode
 from nuntwist.interfaces import IOplog
 from nuntwist.server.replicas import installer_of, replica_of
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.schedule import Schedule
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 NUMBER = 7
 """The epoch number in all replication messages."""
@@ -118,7 +118,7 @@ class FullSyncPair:
     def __init__(self) -> None:
         self.clock = HeapClock()
         self.delay = 0.001
-        self.files = MemoryFiles()
+        self.files = SimulatedFiles()
         self.primary = MemoryNode(clock=self.clock)
         self.admin = self.primary.admin()
         self.connection = 0

@@ -23,11 +23,11 @@ from nuntwist.config import NodeConfig
 from nuntwist.interfaces import IOplog
 from nuntwist.protocol.calls.requests import Concern
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport
 from tests.support.memory_nodes.held_threads import Threads
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 KEY = b"k" * 32
 SILENCE_SECONDS = 1.0
@@ -129,9 +129,9 @@ class MemorySet:
         self.cut: set[tuple[int, int]] = set()
         self.arrived: Callable[[int, int], None] = lambda sender, receiver: None
         self.ids = list(range(1, size + readers + 1))
-        self.files: dict[int, MemoryFiles] = {}
+        self.files: dict[int, SimulatedFiles] = {}
         self.fetch: Fetch = no_network
-        self.disks: dict[int, MemoryFiles] = {}
+        self.disks: dict[int, SimulatedFiles] = {}
         self.threads: dict[int, Threads] = {}
         self.nodes: dict[int, MemoryNode] = {}
         self.members: dict[int, Member] = {}
@@ -148,8 +148,8 @@ class MemorySet:
     def start(self, me: int) -> None:
         """Start node ``me`` from the data on its disk."""
         self.dead.discard(me)
-        files = self.files.setdefault(me, MemoryFiles())
-        disk = self.disks.setdefault(me, MemoryFiles())
+        files = self.files.setdefault(me, SimulatedFiles())
+        disk = self.disks.setdefault(me, SimulatedFiles())
         threads = self.threads[me] = Threads()
         oplog: IOplog = FileOplog(disk, me, threads, durability=self.durability)
         node = MemoryNode(

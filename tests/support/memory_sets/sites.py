@@ -16,7 +16,6 @@ from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import (
@@ -30,6 +29,7 @@ from nuntwist.testing import (
     client_frame,
     split_frames,
 )
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 DELAY = 0.001
 """The one-way latency between two sites, in seconds."""
@@ -48,7 +48,7 @@ class MemorySite:
 
     def __init__(self, world: World, name: str, strategy: str, **options: Any) -> None:
         self.world, self.name, self._options = world, name, options
-        self.files = MemoryFiles()
+        self.files = SimulatedFiles()
         self.skew = 0.0
         self.start()
         commands = "use-db shop tok", "create-user peer secret", "set-permissions peer s *"

@@ -16,10 +16,10 @@ from nuntwist.access.tokens.secrets import hash_secret
 from nuntwist.base.log_entry import INDEX, KEY, SET, VALUE, Epoch, LogEntry
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.storage.backups.format import ArchiveReader
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import Snapshot, decode
 from nuntwist.storage.snapshots.stores.s3 import MANIFEST, BucketCopy, Prefix, connect
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.processes.harness import wait_until
 from tests.support.processes.ports import free_ports
 
@@ -182,7 +182,7 @@ def put_many(client: Any, prefix: str, many: int) -> None:
     """Upload snapshots of ``many`` databases, each with one key and one token."""
     token = hash_secret(b"tok", b"salt" * 4, 14)
     named = tuple((number, b"d%d" % number) for number in range(1, many + 1))
-    files = MemoryFiles()
+    files = SimulatedFiles()
     copy = BucketCopy(files, True, None, Prefix(client, BUCKET, prefix))
     storage = DiskStorage(files, execute, copy)
     storage.open()

@@ -13,10 +13,10 @@ from nuntwist.base.limits import UNLIMITED, DatabaseUsage, Limits, Quota
 from nuntwist.base.log_entry import INDEX, KEY, VALUE
 from nuntwist.base.log_throttle import LOG_SECONDS
 from nuntwist.database.database import StoredDatabase
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.forwarding_set import at, responses
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -165,7 +165,7 @@ def test_a_key_or_name_over_the_length_limit_is_refused(more: str) -> None:
 
 
 def test_an_existing_key_over_the_length_limit_stays_usable_until_removed() -> None:
-    disk = MemoryFiles()
+    disk = SimulatedFiles()
     before = MemoryNode(oplog=FileOplog(disk, 1, execute))
     before.admin("create-db d t", "use-db d t", f"set {'k' * 50} v").close()
     node = MemoryNode(oplog=FileOplog(disk, 1, execute), limits=Limits(key=16))
@@ -203,7 +203,7 @@ STEPS = st.one_of(
 def test_recorded_usage_matches_the_contents_after_any_sequence_of_commands(
     steps: list[Any], strategy: str
 ) -> None:
-    disk = MemoryFiles()
+    disk = SimulatedFiles()
     quota = Quota(keys=6, size=300)
 
     def start() -> MemoryNode:

@@ -15,13 +15,13 @@ from nuntwist.config import NodeConfig
 from nuntwist.database.database import SERVER_PREFIXES, SHARDS
 from nuntwist.server.memory_budget import memory_budget
 from nuntwist.server.memory_warning import CHECK_SECONDS, MemoryWarning
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.backups import archive_of, backup, restore
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.rules import Site
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.forwarding_set import at, responses
 from tests.support.memory_sets.memory_set import MemorySet
 from tests.support.memory_sets.sites import World
@@ -112,7 +112,7 @@ def test_the_log_warns_once_until_the_data_has_shrunk() -> None:
 
 
 def test_a_node_starts_above_its_limit_and_can_be_managed() -> None:
-    disk = MemoryFiles()
+    disk = SimulatedFiles()
     before = MemoryNode(FileOplog(disk, 1, execute), DiskStorage(disk, execute))
     before.admin("create-db d t", "use-db d t", "set a 123", "snapshot true", "set b 1")
     with capturedLogs() as events:

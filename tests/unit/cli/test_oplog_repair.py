@@ -15,22 +15,22 @@ import pytest
 from nuntwist.cli import main
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.errors import StartError
-from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.flushed_index import forget_flushed
 from nuntwist.storage.oplog.repair import Held, carry_out, plan
 from nuntwist.storage.oplog.segment import BASE, segment_name
 from tests.support.memory_nodes.restarts import LOG, killed, recover, snapshot, start, state, using
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 from tests.support.memory_sets.memory_set import MemorySet
 
 
-def written(directory: Path, files: MemoryFiles) -> None:
+def written(directory: Path, files: SimulatedFiles) -> None:
     """Write in-memory files to a real directory."""
     for name, data in files.contents.items():
         (directory / name).write_bytes(data)
 
 
-def read(directory: Path) -> MemoryFiles:
-    files = MemoryFiles()
+def read(directory: Path) -> SimulatedFiles:
+    files = SimulatedFiles()
     for path in directory.iterdir():
         if path.name != "lock":
             files.contents[path.name] = bytearray(path.read_bytes())
@@ -41,7 +41,7 @@ def repair(directory: Path, *words: str) -> int:
     return main(("oplog", "--dbs-dir", str(directory), "repair", *words))
 
 
-def refused(files: MemoryFiles) -> str:
+def refused(files: SimulatedFiles) -> str:
     """Return the error with which a node refuses to start from these files."""
     left = killed(files)
     # Without this record, as in release 2.1.0, only the snapshots show that the log is too short.
@@ -52,9 +52,9 @@ def refused(files: MemoryFiles) -> str:
 
 
 @pytest.fixture
-def files() -> MemoryFiles:
+def files() -> SimulatedFiles:
     """The files of a node with two databases, directly after a snapshot of both."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db d t", "create-db e t")
     using(node).ask("set k 1")
@@ -64,7 +64,7 @@ def files() -> MemoryFiles:
 
 
 def test_a_node_without_its_log_starts_from_its_snapshots_after_a_repair(
-    files: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    files: SimulatedFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     before = state(start(killed(files)))
     using(start(files)).ask("set late 3")
@@ -91,7 +91,7 @@ def test_a_node_without_its_log_starts_from_its_snapshots_after_a_repair(
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can read the files of others")
-def test_repair_as_root_writes_files_that_belong_to_the_owner(files: MemoryFiles) -> None:
+def test_repair_as_root_writes_files_that_belong_to_the_owner(files: SimulatedFiles) -> None:
     files.contents[LOG][len(files.contents[LOG]) // 2] ^= 1
     # Another user cannot enter the parents of tmp_path.
     with tempfile.TemporaryDirectory(dir="/tmp") as name:
@@ -106,7 +106,7 @@ def test_repair_as_root_writes_files_that_belong_to_the_owner(files: MemoryFiles
 
 
 def test_verify_reports_a_missing_log_and_points_to_repair(
-    files: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    files: SimulatedFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     del files.contents[LOG]
     written(tmp_path, files)
@@ -116,7 +116,7 @@ def test_verify_reports_a_missing_log_and_points_to_repair(
 
 def test_a_log_from_the_first_entry_is_preferred_to_older_snapshots(tmp_path: Path) -> None:
     """The snapshot of ``d`` is newer than the end of the log, and the other snapshots are older."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db d t", "create-db e t")
     snapshot(node)
@@ -134,7 +134,7 @@ def test_a_log_from_the_first_entry_is_preferred_to_older_snapshots(tmp_path: Pa
 
 def test_a_log_that_begins_after_the_snapshots_must_be_removed_by_hand(tmp_path: Path) -> None:
     """Repair keeps the log, because the local snapshots may be stale and the current ones in S3."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files, log_limit=1_000)
     node.admin("create-db d t")
     using(node).ask("set k 1")
@@ -159,7 +159,7 @@ def test_a_log_that_begins_after_the_snapshots_must_be_removed_by_hand(tmp_path:
     assert state(start(read(tmp_path))) == before
 
 
-def test_damage_that_snapshots_cover_loses_no_data(files: MemoryFiles, tmp_path: Path) -> None:
+def test_damage_that_snapshots_cover_loses_no_data(files: SimulatedFiles, tmp_path: Path) -> None:
     node = start(files, log_limit=1_000)
     for number in range(12):
         using(node).ask(f"set k{number} v")
@@ -177,7 +177,7 @@ def test_damage_that_snapshots_cover_loses_no_data(files: MemoryFiles, tmp_path:
 
 @pytest.mark.parametrize("has_log", [True, False])
 def test_a_damaged_snapshot_is_rebuilt_only_from_a_complete_log(
-    files: MemoryFiles, tmp_path: Path, has_log: bool, capfd: pytest.CaptureFixture[str]
+    files: SimulatedFiles, tmp_path: Path, has_log: bool, capfd: pytest.CaptureFixture[str]
 ) -> None:
     before = state(start(killed(files)))
     part = next(name for name in files.names() if name.endswith(".part"))
@@ -193,7 +193,7 @@ def test_a_damaged_snapshot_is_rebuilt_only_from_a_complete_log(
         assert read(tmp_path).contents == files.contents
 
 
-def test_an_interrupted_repair_completes_when_it_is_run_again(files: MemoryFiles) -> None:
+def test_an_interrupted_repair_completes_when_it_is_run_again(files: SimulatedFiles) -> None:
     before = state(start(killed(files)))
     last = start(killed(files)).oplog.last.index
     held = Held(last, last, tuple(n for n in files.names() if n.startswith("database-")))
@@ -259,9 +259,9 @@ def verify(directory: Path) -> int:
 
 
 @pytest.fixture
-def trimmed() -> MemoryFiles:
+def trimmed() -> SimulatedFiles:
     """Two databases with writes after their snapshots, and a log without its beginning."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files, log_limit=3_000)
     node.admin("create-db d t", "create-db e t")
     for number in range(60):
@@ -276,7 +276,7 @@ def trimmed() -> MemoryFiles:
 @pytest.mark.parametrize("is_deleted", [True, False])
 @pytest.mark.parametrize("prefix", ["database-1-", "database-1.", "database-0-", "database-0."])
 def test_the_other_databases_start_after_one_is_set_aside(
-    trimmed: MemoryFiles,
+    trimmed: SimulatedFiles,
     tmp_path: Path,
     capfd: pytest.CaptureFixture[str],
     prefix: str,
@@ -307,7 +307,7 @@ def test_the_other_databases_start_after_one_is_set_aside(
 
 
 def test_a_database_is_set_aside_although_the_log_is_missing_too(
-    trimmed: MemoryFiles, tmp_path: Path
+    trimmed: SimulatedFiles, tmp_path: Path
 ) -> None:
     written(tmp_path, trimmed)
     for path in (*tmp_path.glob("oplog-*"), *tmp_path.glob("database-1-*")):
@@ -317,7 +317,7 @@ def test_a_database_is_set_aside_although_the_log_is_missing_too(
 
 
 def test_a_database_is_not_given_up_while_the_log_has_all_of_it(
-    files: MemoryFiles, tmp_path: Path
+    files: SimulatedFiles, tmp_path: Path
 ) -> None:
     written(tmp_path, files)
     (tmp_path / "database-1.manifest").unlink()
@@ -326,7 +326,7 @@ def test_a_database_is_not_given_up_while_the_log_has_all_of_it(
 
 
 def test_set_aside_is_refused_on_a_member_of_a_replica_set(
-    trimmed: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    trimmed: SimulatedFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     NodeIdentity(trimmed, random.Random(1)).save(formed=7)
     del trimmed.contents["database-1.manifest"]
@@ -336,7 +336,7 @@ def test_set_aside_is_refused_on_a_member_of_a_replica_set(
     assert read(tmp_path).contents == trimmed.contents
 
 
-def test_a_dropped_database_needs_no_snapshot(trimmed: MemoryFiles, tmp_path: Path) -> None:
+def test_a_dropped_database_needs_no_snapshot(trimmed: SimulatedFiles, tmp_path: Path) -> None:
     start(trimmed).admin("drop-db d")
     assert "database-1.manifest" not in trimmed.names()
     written(tmp_path, trimmed)
@@ -344,7 +344,7 @@ def test_a_dropped_database_needs_no_snapshot(trimmed: MemoryFiles, tmp_path: Pa
 
 
 def test_verify_and_repair_report_flushed_entries_that_are_missing(
-    files: MemoryFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+    files: SimulatedFiles, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     node = start(files)
     size = node.oplog.size
@@ -360,7 +360,7 @@ def test_verify_and_repair_report_flushed_entries_that_are_missing(
 
 
 def test_a_repair_accepts_the_loss_of_a_whole_log_without_snapshots(tmp_path: Path) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db d t")
     node.oplog.sync()

@@ -13,29 +13,29 @@ import pytest
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.errors import StartError
-from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from tests.support.cases import bits
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 
 @pytest.fixture
-def files() -> MemoryFiles:
-    return MemoryFiles()
+def files() -> SimulatedFiles:
+    return SimulatedFiles()
 
 
-def identity(files: MemoryFiles, seed: int = 1) -> NodeIdentity:
+def identity(files: SimulatedFiles, seed: int = 1) -> NodeIdentity:
     return NodeIdentity(files, random.Random(seed))
 
 
-def test_the_node_id_is_generated_once_and_survives_a_restart(files: MemoryFiles) -> None:
+def test_the_node_id_is_generated_once_and_survives_a_restart(files: SimulatedFiles) -> None:
     first = identity(files, 1)
     assert first.node_id == random.Random(1).getrandbits(64)
     assert first.epoch == NO_EPOCH
     files.restart(power_lost=True)
     assert identity(files, 2).node_id == first.node_id
-    assert identity(MemoryFiles(), 2).node_id != first.node_id
+    assert identity(SimulatedFiles(), 2).node_id != first.node_id
 
 
-def test_an_id_is_never_zero(files: MemoryFiles) -> None:
+def test_an_id_is_never_zero(files: SimulatedFiles) -> None:
     class Zero(random.Random):
         def getrandbits(self, count: int) -> int:
             return 0
@@ -43,7 +43,7 @@ def test_an_id_is_never_zero(files: MemoryFiles) -> None:
     assert NodeIdentity(files, Zero()).node_id == 1
 
 
-def test_a_higher_epoch_is_persisted_and_a_lower_one_is_ignored(files: MemoryFiles) -> None:
+def test_a_higher_epoch_is_persisted_and_a_lower_one_is_ignored(files: SimulatedFiles) -> None:
     one = identity(files)
     for given, saved in [
         (Epoch(3, 9), Epoch(3, 9)),
@@ -59,7 +59,7 @@ def test_a_higher_epoch_is_persisted_and_a_lower_one_is_ignored(files: MemoryFil
 
 
 @pytest.mark.parametrize("formed", [0, 7])
-def test_a_copied_data_directory_is_detected(files: MemoryFiles, formed: int) -> None:
+def test_a_copied_data_directory_is_detected(files: SimulatedFiles, formed: int) -> None:
     files.made = 1
     identity(files).save(formed=formed, clean=False)
     assert not identity(files).copied
@@ -78,7 +78,7 @@ def test_a_copied_data_directory_is_detected(files: MemoryFiles, formed: int) ->
     assert not identity(copy).copied
 
 
-def test_an_epoch_that_is_not_higher_costs_no_write(files: MemoryFiles) -> None:
+def test_an_epoch_that_is_not_higher_costs_no_write(files: SimulatedFiles) -> None:
     one = identity(files)
     one.raise_epoch(Epoch(3, 9))
     steps = files.steps
@@ -88,7 +88,7 @@ def test_an_epoch_that_is_not_higher_costs_no_write(files: MemoryFiles) -> None:
 
 @pytest.mark.parametrize("operation", ["open", "write", "sync", "rename"])
 def test_an_epoch_that_cannot_be_persisted_is_not_adopted(
-    files: MemoryFiles, operation: str
+    files: SimulatedFiles, operation: str
 ) -> None:
     one = identity(files)
     one.raise_epoch(Epoch(1, 1))
@@ -100,7 +100,7 @@ def test_an_epoch_that_cannot_be_persisted_is_not_adopted(
     assert identity(files).epoch == Epoch(1, 1)
 
 
-def test_every_flipped_bit_in_the_file_is_detected(files: MemoryFiles) -> None:
+def test_every_flipped_bit_in_the_file_is_detected(files: SimulatedFiles) -> None:
     identity(files).raise_epoch(Epoch(12, 0xABC))
     whole = bytes(files.contents[FILE_NAME])
     before = identity(files)
@@ -122,7 +122,7 @@ def test_every_flipped_bit_in_the_file_is_detected(files: MemoryFiles) -> None:
     "content", [b"", b"{}", b"[]", b"7", b"null", b'"x"', b"\xff", b"{", b"[" * 100_000]
 )
 def test_a_malformed_file_stops_the_start_and_is_not_overwritten(
-    files: MemoryFiles, content: bytes
+    files: SimulatedFiles, content: bytes
 ) -> None:
     files.contents[FILE_NAME] = bytearray(content)
     with pytest.raises(StartError, match=r"node\.json of the data directory is damaged"):
@@ -140,7 +140,7 @@ def test_a_malformed_file_stops_the_start_and_is_not_overwritten(
     ],
 )
 def test_a_field_with_an_invalid_value_stops_the_start(
-    files: MemoryFiles, field: str, value: object
+    files: SimulatedFiles, field: str, value: object
 ) -> None:
     identity(files)
     saved = json.dumps(json.loads(files.contents[FILE_NAME])["kept"] | {field: value}).encode()
@@ -149,7 +149,7 @@ def test_a_field_with_an_invalid_value_stops_the_start(
         identity(files)
 
 
-def test_an_unwritable_data_directory_stops_the_start(files: MemoryFiles) -> None:
+def test_an_unwritable_data_directory_stops_the_start(files: SimulatedFiles) -> None:
     files.failing["write"] = errno.ENOSPC
     with pytest.raises(StartError, match=r"cannot be used: No space left on device\.$"):
         identity(files)
@@ -158,7 +158,7 @@ def test_an_unwritable_data_directory_stops_the_start(files: MemoryFiles) -> Non
 # -- the epochs of a node alone --------------------------------------------------------------------
 
 
-def test_a_node_alone_never_reuses_an_epoch_after_a_restart(files: MemoryFiles) -> None:
+def test_a_node_alone_never_reuses_an_epoch_after_a_restart(files: SimulatedFiles) -> None:
     won: list[Epoch] = []
     node_id = identity(files).node_id
     for _ in range(3):
@@ -169,7 +169,7 @@ def test_a_node_alone_never_reuses_an_epoch_after_a_restart(files: MemoryFiles) 
     assert won == [Epoch(number, node_id) for number in range(1, 7)]
 
 
-def test_an_epoch_is_durable_before_it_is_used(files: MemoryFiles) -> None:
+def test_an_epoch_is_durable_before_it_is_used(files: SimulatedFiles) -> None:
     used: list[Epoch] = []
     for stop_at in range(8):
         one = identity(files)
@@ -182,7 +182,7 @@ def test_an_epoch_is_durable_before_it_is_used(files: MemoryFiles) -> None:
     assert len(set(used)) == len(used)
 
 
-def test_a_node_alone_starts_no_epoch_that_it_cannot_persist(files: MemoryFiles) -> None:
+def test_a_node_alone_starts_no_epoch_that_it_cannot_persist(files: SimulatedFiles) -> None:
     one = identity(files)
     files.failing["sync"] = errno.EIO
     won: list[Epoch] = []
@@ -191,7 +191,7 @@ def test_a_node_alone_starts_no_epoch_that_it_cannot_persist(files: MemoryFiles)
     assert (won, one.epoch.number) == ([], 0)
 
 
-def test_the_next_epoch_is_higher_than_one_seen_from_another_node(files: MemoryFiles) -> None:
+def test_the_next_epoch_is_higher_than_one_seen_from_another_node(files: SimulatedFiles) -> None:
     one = identity(files)
     one.raise_epoch(Epoch(41, 2**64 - 1))
     won: list[Epoch] = []
@@ -216,7 +216,7 @@ def next_epoch(identity: NodeIdentity) -> Epoch:
 def test_after_a_crash_the_log_is_complete_only_if_flushed_or_without_a_reboot(
     boots: tuple[str, str], flushed: bool, incomplete: bool
 ) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     for boot in boots:
         identity = NodeIdentity(files, random.Random(1))
         identity.record_start(boot, flushed, is_alone=False)

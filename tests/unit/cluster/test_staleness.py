@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.forwarding_set import at, formed, responses
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -78,7 +78,7 @@ def test_outdated_permissions_are_never_applied_while_a_new_node_catches_up() ->
     admin.send("set-permissions all r cards/*")
     nodes.run(0.1)
     nodes.kill(3)
-    nodes.files[3], nodes.disks[3] = MemoryFiles(), MemoryFiles()
+    nodes.files[3], nodes.disks[3] = SimulatedFiles(), SimulatedFiles()
     nodes.restart(3)
     node, seen = nodes.nodes[3], []
     for _ in range(500):
@@ -163,7 +163,7 @@ def test_an_expired_key_reads_as_missing_without_a_primary() -> None:
 
 
 def test_a_position_of_a_lost_history_is_not_accepted_by_a_restored_directory() -> None:
-    disk = MemoryFiles()
+    disk = SimulatedFiles()
     MemoryNode(FileOplog(disk, 1)).admin("create-db d t")
     copy, position = disk.copy(), ""
     for seed, (files, keys) in enumerate([(disk, ("lost1", "lost2")), (copy, ("new1", "new2"))]):

@@ -14,10 +14,10 @@ from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.files import sweep
 from nuntwist.files.stores import FolderStore, MemoryStore
 from nuntwist.files.sweep import DAY_SECONDS, HOLD_SECONDS, SWEEP_SECONDS
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.backups import backup, restore
 from tests.support.memory_nodes.rules import Site
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_nodes.stored_files import RULES, attach, objects, upload
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -169,7 +169,7 @@ def test_a_starting_node_reports_a_store_without_its_files(
 
 
 def test_a_copied_directory_is_remembered_across_restarts() -> None:
-    original = MemoryFiles()
+    original = SimulatedFiles()
     original.made = 1
     identity = NodeIdentity(original, random.Random(1))
     assert identity.record_copy(3) == 3

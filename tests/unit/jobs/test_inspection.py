@@ -12,10 +12,10 @@ from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.app import App, JobDatabase, Refused
 from nuntwist.jobs.inspection import Mismatch, find_mismatches
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start
 from tests.support.memory_nodes.restarts import killed
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.memory_set import MemorySet
 
 
@@ -53,7 +53,7 @@ def by_state(node: MemoryNode) -> dict[str, float]:
 
 
 def test_the_metrics_count_states_and_the_wait_of_the_oldest_due_job() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(shop(), files)
     schedule(node, "mail", {"to": "nobody"})
     schedule(node, "mail")
@@ -108,7 +108,7 @@ def test_only_the_primary_reports_jobs() -> None:
     ],
 )
 def test_a_start_logs_the_jobs_that_cannot_run(app: App | None, expected: str | None) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(shop(), files)
     schedule(node, "mail", {"to": "ann"}, after=100)
     schedule(node, "mail", after=100)
@@ -171,7 +171,7 @@ def test_a_start_logs_a_repeating_job_whose_function_is_gone() -> None:
     async def poll(db: JobDatabase) -> None:
         pass
 
-    files = MemoryFiles()
+    files = SimulatedFiles()
     start(app, files).clock.advance(1)
     with capturedLogs() as events:
         node = start(shop(), killed(files))

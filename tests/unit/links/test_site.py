@@ -11,10 +11,10 @@ from nuntwist.base.limits import Limits, Quota
 from nuntwist.links import sync
 from nuntwist.links.tombstones import HORIZON_SECONDS
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import MemoryFiles
 from tests.support.memory_nodes.backups import backup, restore
 from tests.support.memory_nodes.plugins import Validator
 from tests.support.memory_nodes.restarts import killed
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.sites import MemorySite, World
 
 
@@ -257,7 +257,7 @@ def test_a_start_from_snapshots_alone_removes_the_links(monkeypatch: pytest.Monk
     world.run()
     ship.do("snapshot false shop|$admin")
     ship.stop()
-    left = MemoryFiles()
+    left = SimulatedFiles()
     left.contents = {
         name: data for name, data in ship.files.contents.items() if "oplog" not in name
     }

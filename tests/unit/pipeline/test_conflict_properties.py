@@ -24,9 +24,9 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.state_machine import StateMachine
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import FrameConnection, LineConnection
 from tests.support.memory_nodes.restarts import killed, snapshot, start
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 KEYS: Final = ("a", "ab", "b")
 USERS: Final = ("t", "ana secret")
@@ -85,7 +85,7 @@ class Case:
 
     def __init__(self, window: int) -> None:
         self.window = window
-        self.files = MemoryFiles()
+        self.files = SimulatedFiles()
         self.model = {key: Key() for key in KEYS}
         self.arbiters: list[Arbiter] = []
         self._begin()

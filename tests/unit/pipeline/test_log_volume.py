@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode, PageConnection, client_frame
 from tests.support.memory_nodes.held_threads import LateNode
 from tests.support.memory_nodes.restarts import LOG, killed, start, state
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.forwarding_set import formed
 
 
@@ -45,7 +45,7 @@ def test_writes_in_flight_need_no_more_log_than_single_ones(member: int) -> None
 
 
 def test_writes_run_once_wherever_a_crash_tears_the_log() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db d t")
     begin = files.size(LOG)
@@ -82,7 +82,7 @@ def test_a_session_that_is_evicted_and_returns_in_one_batch_is_recovered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("nuntwist.pipeline.session_eviction.MAX_SESSIONS", 1)
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db d t")
     pages = {name: node.page("d", "t", session=name) for name in "ab"}

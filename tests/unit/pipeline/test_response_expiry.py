@@ -15,11 +15,11 @@ from nuntwist.database.database import SESSION_PREFIX, SHARDS
 from nuntwist.pipeline import response_expiry
 from nuntwist.pipeline.response_expiry import CHECK_SECONDS, KEEP_SECONDS
 from nuntwist.pipeline.saved_responses import SavedResponses
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.json_node import node as node
 from tests.support.memory_nodes.restarts import killed, snapshot, start
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.forwarding_set import formed
 
 
@@ -92,7 +92,7 @@ def test_a_write_that_has_not_run_is_applied(node: MemoryNode, again: bool) -> N
 
 @pytest.mark.parametrize("with_snapshot", [False, True])
 def test_responses_expire_and_writes_stay_known_across_restarts(with_snapshot: bool) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     first = start(files)
     first.admin("create-db board tok")
     increment(first, "s", 1)

@@ -12,19 +12,19 @@ from twisted.python.components import proxyForInterface
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.interfaces import IOplog
 from nuntwist.server.deleted_files import CHECK_SECONDS, DeletedFiles
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.schedule import Schedule
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.restarts import snapshot, using
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 
 class Running:
     """A node with snapshots, a log of several segments, and writes since the last snapshot."""
 
     def __init__(self) -> None:
-        self.files = MemoryFiles()
+        self.files = SimulatedFiles()
         self.files.lock()
         NodeIdentity(self.files, random.Random(1))
         oplog = FileOplog(self.files, 1, limit=3_000)

@@ -9,26 +9,21 @@ import os
 import pytest
 
 from nuntwist.errors import StartError
-from nuntwist.storage.data_directory import (
-    MemoryFiles,
-    Stopped,
-    flush_to_disk,
-    replace_durably,
-    write_all,
-)
+from nuntwist.storage.data_directory import flush_to_disk, replace_durably, write_all
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 
 @pytest.fixture
-def files() -> MemoryFiles:
-    return MemoryFiles()
+def files() -> SimulatedFiles:
+    return SimulatedFiles()
 
 
-def read(files: MemoryFiles, name: str) -> bytes:
+def read(files: SimulatedFiles, name: str) -> bytes:
     with files.open_read(name) as file:
         return file.read()
 
 
-def test_a_file_is_appended_to_read_truncated_renamed_and_removed(files: MemoryFiles) -> None:
+def test_a_file_is_appended_to_read_truncated_renamed_and_removed(files: SimulatedFiles) -> None:
     handle = files.append_to("b")
     assert (handle.size, handle.write(b"hello")) == (0, 5)
     handle.close()
@@ -47,7 +42,7 @@ def test_a_file_is_appended_to_read_truncated_renamed_and_removed(files: MemoryF
 
 @pytest.mark.parametrize("operation", ["open_read", "size", "remove"])
 def test_an_operation_on_a_missing_file_raises_file_not_found(
-    files: MemoryFiles, operation: str
+    files: SimulatedFiles, operation: str
 ) -> None:
     with pytest.raises(FileNotFoundError):
         getattr(files, operation)("a")
@@ -55,7 +50,7 @@ def test_an_operation_on_a_missing_file_raises_file_not_found(
         files.rename("a", "b")
 
 
-def test_an_open_reader_does_not_see_later_writes(files: MemoryFiles) -> None:
+def test_an_open_reader_does_not_see_later_writes(files: SimulatedFiles) -> None:
     handle = files.append_to("a")
     handle.write(b"one")
     with files.open_read("a") as file:
@@ -64,7 +59,7 @@ def test_an_open_reader_does_not_see_later_writes(files: MemoryFiles) -> None:
 
 
 @pytest.mark.parametrize("at_most", [1, 3, 100])
-def test_write_all_continues_after_a_short_write(files: MemoryFiles, at_most: int) -> None:
+def test_write_all_continues_after_a_short_write(files: SimulatedFiles, at_most: int) -> None:
     files.at_most = at_most
     write_all(files.append_to("a"), b"hello you")
     assert read(files, "a") == b"hello you"
@@ -72,7 +67,7 @@ def test_write_all_continues_after_a_short_write(files: MemoryFiles, at_most: in
 
 @pytest.mark.parametrize("room", range(9))
 def test_a_full_disk_stores_the_bytes_that_fit_and_then_raises_enospc(
-    files: MemoryFiles, room: int
+    files: SimulatedFiles, room: int
 ) -> None:
     handle = files.append_to("a")
     files.room = room
@@ -85,7 +80,9 @@ def test_a_full_disk_stores_the_bytes_that_fit_and_then_raises_enospc(
 
 
 @pytest.mark.parametrize("operation", ["write", "truncate", "sync", "rename", "remove", "open"])
-def test_a_fault_can_be_injected_into_every_operation(files: MemoryFiles, operation: str) -> None:
+def test_a_fault_can_be_injected_into_every_operation(
+    files: SimulatedFiles, operation: str
+) -> None:
     handle = files.append_to("a")
     files.failing[operation] = errno.EIO
     actions = {
@@ -106,7 +103,7 @@ def test_a_fault_can_be_injected_into_every_operation(files: MemoryFiles, operat
             files.open_read("a")
 
 
-def test_a_power_loss_drops_the_data_that_was_not_flushed(files: MemoryFiles) -> None:
+def test_a_power_loss_drops_the_data_that_was_not_flushed(files: SimulatedFiles) -> None:
     handle = files.append_to("a")
     handle.write(b"one")
     handle.sync()
@@ -118,7 +115,7 @@ def test_a_power_loss_drops_the_data_that_was_not_flushed(files: MemoryFiles) ->
 
 
 def test_a_simulated_crash_leaves_half_a_write_and_fails_all_later_calls(
-    files: MemoryFiles,
+    files: SimulatedFiles,
 ) -> None:
     handle = files.append_to("a")
     files.stop_at = files.steps + 1
@@ -137,7 +134,7 @@ def test_a_simulated_crash_leaves_half_a_write_and_fails_all_later_calls(
     handle.write(b"more")
 
 
-def test_only_one_process_can_lock_the_directory(files: MemoryFiles) -> None:
+def test_only_one_process_can_lock_the_directory(files: SimulatedFiles) -> None:
     files.lock()
     with pytest.raises(StartError, match="is used by another process"):
         files.lock()
@@ -151,12 +148,12 @@ def test_only_one_process_can_lock_the_directory(files: MemoryFiles) -> None:
 
 
 def test_a_crash_during_a_replacement_leaves_the_old_file_or_the_new_one(
-    files: MemoryFiles,
+    files: SimulatedFiles,
 ) -> None:
     outcomes = []
     for power_lost in (False, True):
         for stop_at in range(9):
-            files = MemoryFiles()
+            files = SimulatedFiles()
             replace_durably(files, "a", b"old one")
             files.stop_at = files.steps + stop_at
             try:
@@ -175,7 +172,7 @@ def test_a_crash_during_a_replacement_leaves_the_old_file_or_the_new_one(
 
 
 @pytest.mark.parametrize("operation", ["open", "write", "sync", "rename"])
-def test_a_replacement_that_fails_leaves_the_old_one(files: MemoryFiles, operation: str) -> None:
+def test_a_replacement_that_fails_leaves_the_old_one(files: SimulatedFiles, operation: str) -> None:
     replace_durably(files, "a", b"old")
     files.failing[operation] = errno.EIO
     with pytest.raises(OSError, match="Input/output error"):

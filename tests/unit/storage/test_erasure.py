@@ -10,7 +10,6 @@ from itertools import count
 import pytest
 
 from nuntwist.errors import CorruptData, StartError
-from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import CLEANED
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -18,6 +17,7 @@ from nuntwist.storage.snapshots.stores.manifest import manifest_name
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.held_threads import Threads
 from tests.support.memory_nodes.restarts import killed, start, state, using
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 from tests.support.memory_sets.all_roles import KINDS, PRIMARY, READER, SECONDARY, AllRoles
 from tests.support.memory_sets.sites import World
 
@@ -26,7 +26,7 @@ WRITE = ("create-db d t", "use-db d t", "set other 1", f"set k {SECRET}", "snaps
 ERASE = ("snapshot true d", "oplog-clean")
 
 
-def holders(files: MemoryFiles) -> list[str]:
+def holders(files: SimulatedFiles) -> list[str]:
     """Return the files that have the secret, as text or as base64 at any alignment."""
     text = SECRET.encode()
     forms = [text, *(b64encode(text[shift : shift + 18]) for shift in range(3))]
@@ -34,15 +34,15 @@ def holders(files: MemoryFiles) -> list[str]:
 
 
 @pytest.fixture
-def files() -> MemoryFiles:
+def files() -> SimulatedFiles:
     """Return the files of a node whose log and snapshot still hold a removed value."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     start(files).admin(*WRITE, "remove k")
     assert len(holders(files)) == 2
     return killed(files)
 
 
-def test_cleaning_removes_the_last_record_too_but_keeps_its_position(files: MemoryFiles) -> None:
+def test_cleaning_removes_the_last_record_too_but_keeps_its_position(files: SimulatedFiles) -> None:
     node = start(files)
     using(node).send(f"set k {SECRET}\nremove k")
     node.admin(*ERASE)
@@ -52,7 +52,7 @@ def test_cleaning_removes_the_last_record_too_but_keeps_its_position(files: Memo
     assert state(restarted) == state(node)
 
 
-def test_a_dropped_database_is_erased(files: MemoryFiles) -> None:
+def test_a_dropped_database_is_erased(files: SimulatedFiles) -> None:
     start(files).admin("drop-db d", "oplog-clean")
     assert holders(files) == []
 
@@ -60,7 +60,7 @@ def test_a_dropped_database_is_erased(files: MemoryFiles) -> None:
 @pytest.mark.parametrize("durability", ["os", "interval", "disk"])
 @pytest.mark.parametrize("database", ["d", "idle"])
 def test_a_value_is_erased_although_other_writes_begin_at_any_step(
-    files: MemoryFiles, durability: str, database: str
+    files: SimulatedFiles, durability: str, database: str
 ) -> None:
     for first in count():
         disk = killed(files)
@@ -88,7 +88,7 @@ def test_a_value_is_erased_although_other_writes_begin_at_any_step(
             break
 
 
-def test_a_crash_at_any_step_keeps_the_data_and_the_position(files: MemoryFiles) -> None:
+def test_a_crash_at_any_step_keeps_the_data_and_the_position(files: SimulatedFiles) -> None:
     for steps in count():
         disk = killed(files)
         node = start(disk)
@@ -107,7 +107,9 @@ def test_a_crash_at_any_step_keeps_the_data_and_the_position(files: MemoryFiles)
 
 
 @pytest.mark.parametrize("call", ["open", "rename", "remove"])
-def test_a_failure_is_reported_and_cleaning_can_be_repeated(files: MemoryFiles, call: str) -> None:
+def test_a_failure_is_reported_and_cleaning_can_be_repeated(
+    files: SimulatedFiles, call: str
+) -> None:
     node = start(files)
     admin = node.admin("snapshot true d")
     files.failing[call] = errno.EACCES
@@ -117,7 +119,7 @@ def test_a_failure_is_reported_and_cleaning_can_be_repeated(files: MemoryFiles, 
     assert holders(files) == []
 
 
-def test_a_start_still_notices_a_missing_snapshot(files: MemoryFiles) -> None:
+def test_a_start_still_notices_a_missing_snapshot(files: SimulatedFiles) -> None:
     node = start(files)
     node.admin(*ERASE)
     del files.contents[manifest_name(node.node.catalogue.by_name[b"d"].number)]
@@ -125,7 +127,7 @@ def test_a_start_still_notices_a_missing_snapshot(files: MemoryFiles) -> None:
         start(killed(files))
 
 
-def test_a_damaged_position_file_stops_the_start_until_it_is_deleted(files: MemoryFiles) -> None:
+def test_a_damaged_position_file_stops_the_start_until_it_is_deleted(files: SimulatedFiles) -> None:
     node = start(files)
     node.admin(*ERASE)
     files.contents[CLEANED][0] ^= 1
@@ -136,7 +138,7 @@ def test_a_damaged_position_file_stops_the_start_until_it_is_deleted(files: Memo
 
 
 def test_the_saved_response_to_a_failed_conditional_write_does_not_keep_the_value() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin(*WRITE)
     page = node.page()

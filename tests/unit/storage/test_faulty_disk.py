@@ -11,13 +11,13 @@ from twisted.internet.defer import maybeDeferred
 
 from nuntwist.base.limits import Limits
 from nuntwist.errors import LogFailed
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import Connection, MemoryNode, client_frame
 from tests.support.memory_nodes.faulty import FaultyFiles, Threads
 from tests.support.memory_nodes.held_threads import LateNode
 from tests.support.memory_nodes.restarts import killed, state
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 LIMIT = 5_000
 
@@ -111,7 +111,7 @@ def test_acknowledged_writes_survive_random_disk_faults_and_restarts(
 
 def test_kills_before_each_snapshot_do_not_fill_the_log() -> None:
     """The bytes that a start replays count towards the threshold for the next snapshot."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     for _ in range(40):
         files = killed(files)
         log, storage = FileOplog(files, 1, limit=LIMIT), DiskStorage(files, maybeDeferred)

@@ -13,7 +13,6 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import SET
 from nuntwist.errors import StartError, StorageUnavailable
-from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import manifest_name
@@ -29,6 +28,7 @@ from tests.support.memory_nodes.restarts import (
     state,
     using,
 )
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 pytestmark = pytest.mark.many_cases
 
@@ -36,20 +36,20 @@ pytestmark = pytest.mark.many_cases
 # -- dropped databases -----------------------------------------------------------------------------
 
 
-def snapshot_of(files: MemoryFiles, number: int) -> dict[str, bytes]:
+def snapshot_of(files: SimulatedFiles, number: int) -> dict[str, bytes]:
     """Return the names and contents of the snapshot files of a database."""
     begins = (f"database-{number}.", f"database-{number}-")
     return {name: bytes(files.contents[name]) for name in files.names() if name.startswith(begins)}
 
 
-def put_back(files: MemoryFiles, saved: dict[str, bytes]) -> None:
+def put_back(files: SimulatedFiles, saved: dict[str, bytes]) -> None:
     """Restore files to the saved contents."""
     files.contents.update({name: bytearray(content) for name, content in saved.items()})
 
 
 @pytest.mark.parametrize("admin_first", [False, True])
 def test_a_dropped_database_stays_dropped(admin_first: bool) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t", "create-db e t")
     using(node).ask("set k v")
@@ -77,7 +77,7 @@ def test_a_dropped_database_stays_dropped(admin_first: bool) -> None:
 
 
 def test_a_recreated_database_does_not_load_the_snapshot_of_its_predecessor() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t")
     using(node).ask("set k old")
@@ -101,7 +101,7 @@ def test_a_recreated_database_does_not_load_the_snapshot_of_its_predecessor() ->
 
 
 def test_a_database_whose_snapshot_is_newer_than_that_of_admin_is_recovered() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t")
     snapshot(node)
@@ -114,7 +114,7 @@ def test_a_database_whose_snapshot_is_newer_than_that_of_admin_is_recovered() ->
 
 
 def test_a_snapshot_of_admin_includes_all_changed_databases() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t")
     using(node).ask("set k v")
@@ -127,7 +127,7 @@ def test_a_snapshot_of_admin_includes_all_changed_databases() -> None:
 
 
 def test_a_log_that_ends_before_a_snapshot_stops_the_start() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db d t")
     client = using(node)
@@ -147,7 +147,7 @@ def test_a_log_that_ends_before_a_snapshot_stops_the_start() -> None:
 
 def test_a_snapshot_entry_beyond_the_end_of_the_log_stops_the_start() -> None:
     """The entries of a snapshot may be newer than the log index in its header."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t", "create-db e t")
     client = using(node)
@@ -163,7 +163,7 @@ def test_a_snapshot_entry_beyond_the_end_of_the_log_stops_the_start() -> None:
 
 
 def test_a_snapshot_is_committed_only_after_the_log_is_flushed() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t")
     done: Deferred[None] = Deferred()
@@ -185,7 +185,7 @@ def test_a_snapshot_is_committed_only_after_the_log_is_flushed() -> None:
 
 
 def test_no_snapshot_is_stored_if_the_flush_of_the_log_fails() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t")
     failed: Deferred[None] = Deferred()
@@ -201,7 +201,7 @@ def test_no_snapshot_is_stored_if_the_flush_of_the_log_fails() -> None:
 
 
 def test_a_database_without_its_snapshot_stops_the_start() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db d t", "use-db $admin nun-pwd", "set like-a-database {}")
     using(node).ask("set k v")
@@ -222,7 +222,7 @@ def test_a_database_without_its_snapshot_stops_the_start() -> None:
 
 
 def test_a_log_that_begins_too_late_stops_the_start() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db d t")
     client = using(node)
@@ -249,7 +249,7 @@ def test_a_log_that_begins_too_late_stops_the_start() -> None:
 
 
 def test_the_snapshot_of_a_dropped_database_is_removed_after_the_log_is_flushed() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t")
     snapshot(node)
@@ -262,7 +262,7 @@ def test_the_snapshot_of_a_dropped_database_is_removed_after_the_log_is_flushed(
 
 
 def test_a_snapshot_that_a_drop_could_not_remove_is_removed_at_the_next_start() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t")
     snapshot(node)
@@ -280,7 +280,7 @@ def test_a_snapshot_that_a_drop_could_not_remove_is_removed_at_the_next_start() 
 
 
 def test_a_log_that_ends_at_any_byte_recovers_the_state_of_its_last_whole_record() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin()
     moments: list[tuple[int, State]] = [(0, state(node))]
@@ -310,7 +310,7 @@ def test_a_log_that_ends_at_any_byte_recovers_the_state_of_its_last_whole_record
 
 
 def test_strategies_users_permissions_and_conflicts_survive_a_restart() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin(
         "create-db c t arbiter",
@@ -345,7 +345,7 @@ def test_strategies_users_permissions_and_conflicts_survive_a_restart() -> None:
 def test_open_conflicts_keep_their_order_and_their_base_version_after_a_restart() -> None:
     """A snapshot stores neither the order nor the base version, so recovery must derive both from
     the conflict keys."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db c t arbiter")
     arbiter = using(node, "c")
@@ -378,7 +378,7 @@ def test_open_conflicts_keep_their_order_and_their_base_version_after_a_restart(
 def test_the_base_version_survives_a_restart_after_the_first_conflict_is_resolved(
     snapshotted: bool,
 ) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db c t arbiter")
     arbiter = using(node, "c")
@@ -394,7 +394,7 @@ def test_the_base_version_survives_a_restart_after_the_first_conflict_is_resolve
 
 
 def test_the_version_before_a_removal_does_not_affect_a_later_conflict() -> None:
-    node = start(MemoryFiles())
+    node = start(SimulatedFiles())
     node.admin("create-db c t arbiter")
     client = using(node, "c")
     client.send("arbiter\nset-safe k 8 first\nset-safe k 1 second")
@@ -414,7 +414,7 @@ class Scenario:
     :ivar safe: the number of states up to the last snapshot, which survive a power loss.
     """
 
-    def __init__(self, files: MemoryFiles, log_limit: int) -> None:
+    def __init__(self, files: SimulatedFiles, log_limit: int) -> None:
         self.files = files
         self.log_limit = log_limit
         self.states: list[State] = []
@@ -484,12 +484,12 @@ STEPS_TO_END_IN = (
 def test_a_crash_at_any_disk_operation_recovers_a_recent_consistent_state(
     power_lost: bool, log_limit: int
 ) -> None:
-    whole = Scenario(MemoryFiles(), log_limit)
+    whole = Scenario(SimulatedFiles(), log_limit)
     whole.run()
     assert whole.files.steps > 60
     assert (LOG in whole.files.contents) == (log_limit > 1_500)
     for stop_at in sample(range(whole.files.steps + 1), 25):
-        files = MemoryFiles()
+        files = SimulatedFiles()
         files.stop_at = stop_at
         cut = Scenario(files, log_limit)
         with contextlib.suppress(Stopped):
@@ -566,7 +566,7 @@ def plain_values(node: MemoryNode) -> Model:
 def test_the_state_matches_a_model_after_random_writes_snapshots_and_restarts(
     steps: list[tuple[Any, ...]],
 ) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin()
     model: Model = {}
@@ -608,7 +608,7 @@ def test_the_state_matches_a_model_after_random_writes_snapshots_and_restarts(
 
 
 def test_a_rolled_back_log_repeats_no_version_while_the_clock_is_behind() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     first = start(files)
     first.clock.advance(3_600.0)
     first.admin("create-db d tok")

@@ -11,12 +11,12 @@ from twisted.internet.defer import CancelledError, Deferred
 from nuntwist import client, testing
 from nuntwist.app import App, Context, JobDatabase, Refused
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes import jobs
 from tests.support.memory_nodes.backups import backup, restore
 from tests.support.memory_nodes.jobs import ask, states
 from tests.support.memory_nodes.restarts import killed, snapshot
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.memory_set import MemorySet
 from tests.support.memory_sets.sites import World
 
@@ -53,7 +53,7 @@ class Mailer:
         return [db.job_id for db in self.started]
 
 
-def start(mailer: Mailer | None, files: MemoryFiles | None = None) -> MemoryNode:
+def start(mailer: Mailer | None, files: SimulatedFiles | None = None) -> MemoryNode:
     return jobs.start(mailer and mailer.app, files)
 
 
@@ -199,7 +199,7 @@ def test_no_client_can_forge_a_job_and_only_the_admin_manages_them(node: MemoryN
 
 
 def test_a_job_whose_function_is_missing_waits_until_it_is_deployed(mailer: Mailer) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     ids = order(start(Mailer(), files))["value"]
     files = killed(files)
     node = start(None, files)
@@ -210,7 +210,7 @@ def test_a_job_whose_function_is_missing_waits_until_it_is_deployed(mailer: Mail
 
 
 def test_a_repeating_job_is_due_an_interval_after_its_end_even_across_a_restart() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     mailer = Mailer(every=10)
     node = start(mailer, files)
     node.clock.advance(35)
@@ -249,7 +249,7 @@ def test_a_merge_restores_no_jobs(node: MemoryNode, mode: str) -> None:
 def test_a_start_from_snapshots_alone_holds_jobs(
     mailer: Mailer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(Mailer(), files)
     order(node)
     snapshot(node)

@@ -13,10 +13,10 @@ from nuntwist.app import App, Context, JobDatabase
 from nuntwist.app.jobs.queue import JobQueue, QueuedJob
 from nuntwist.jobs.cron import Cron
 from nuntwist.jobs.records import storage_key
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start, states
 from tests.support.memory_nodes.restarts import killed
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.memory_set import MemorySet
 
 HOUR = 3_600
@@ -203,7 +203,7 @@ def test_a_chain_of_jobs_is_charged_to_the_address_that_began_it() -> None:
 
 
 def test_a_job_that_crashes_the_node_fails_and_the_jobs_beside_it_do_not() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     worker = Worker()
     node = start(worker.app, files)
     for name in ("innocent", "culprit", "bystander"):
@@ -233,7 +233,7 @@ def test_a_job_that_crashes_the_node_fails_and_the_jobs_beside_it_do_not() -> No
 
 
 def test_a_repeating_job_that_crashes_the_node_stops_repeating() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     for runs in (1, 1, 1, 0, 0):
         worker = Worker(every=1)
         node = start(worker.app, files := killed(files))
@@ -253,7 +253,7 @@ def with_successor(node: MemoryNode, worker: Worker, key: str | None, after: flo
 def test_a_job_that_schedules_its_successor_and_crashes_the_node_stops(
     key: str | None, after: float
 ) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     worker = Worker(concurrency=1)
     node = start(worker.app, files)
     work(node, "", key=key)
@@ -270,7 +270,7 @@ def test_a_job_that_schedules_its_successor_and_crashes_the_node_stops(
 
 @pytest.mark.parametrize("key", ["poll", None])
 def test_a_crash_after_the_end_of_a_run_does_not_count_for_its_successor(key: str | None) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     worker = Worker()
     node = start(worker.app, files)
     work(node, "", key=key)
@@ -294,7 +294,7 @@ def test_a_run_can_end_after_its_successor_was_cancelled() -> None:
 
 
 def test_crashes_between_the_runs_of_a_repeating_job_do_not_count() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     for _ in range(5):
         node = start(Worker(cron="0 0 29 2 *").app, files := killed(files))
         node.clock.advance(1)
@@ -302,7 +302,7 @@ def test_crashes_between_the_runs_of_a_repeating_job_do_not_count() -> None:
 
 
 def test_a_clean_stop_stores_outcomes_and_does_not_penalise_unfinished_runs() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     worker = Worker()
     node = start(worker.app, files)
     work(node, "quick")
@@ -418,7 +418,7 @@ def test_a_cron_job_runs_after_a_clock_that_was_years_ahead_is_corrected() -> No
 
 
 def test_a_changed_cron_expression_replaces_the_stored_time() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     start(Worker(cron="0 0 29 2 *").app, files).clock.advance(1)
     worker = Worker(cron="* * * * *")
     node = start(worker.app, killed(files))

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
-from nuntwist.storage.data_directory import MemoryFiles
 from tests.simulation.node import SimulatedNode
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.quiet_set import QuietSet
 
 
@@ -65,7 +65,7 @@ def test_a_copy_of_a_lone_node_is_refused(errors: list[str], at_once: bool) -> N
     assert len(errors) == 2
     # Follow the advice of the error message, and check that the node then joins.
     second.crash()
-    second.identity_files, second.disk = MemoryFiles(), MemoryFiles()
+    second.identity_files, second.disk = SimulatedFiles(), SimulatedFiles()
     second.lives, second.generation = 0, 1
     second.start()
     set_.until(set_.is_formed)

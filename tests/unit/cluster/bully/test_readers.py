@@ -14,7 +14,7 @@ from nuntwist.base.log_entry import Epoch
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, ConfigError, StartError
-from nuntwist.storage.data_directory import MemoryFiles
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.members import members_of
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -108,7 +108,7 @@ def test_a_reader_cannot_be_joined_and_holds_no_election(nodes: MemorySet) -> No
 
 @pytest.mark.parametrize(("first", "says"), [(False, "to a member"), (True, "to a reader")])
 def test_a_data_directory_cannot_change_between_member_and_reader(first: bool, says: str) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     for _ in range(2):
         identity = NodeIdentity(files, random.Random(1))
         identity.record_role(first)

@@ -14,11 +14,11 @@ from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode
 from tests.simulation.node import SimulatedNode, address_of
 from tests.support.memory_nodes.held_threads import Threads
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.quiet_set import QuietSet
 
 
@@ -34,7 +34,7 @@ def test_a_linearizable_read_succeeds_on_an_empty_log() -> None:
 
 
 def test_a_node_alone_does_not_start_if_it_cannot_persist_its_epoch() -> None:
-    node, files, rng = MemoryNode(in_set=True), MemoryFiles(), random.Random(1)
+    node, files, rng = MemoryNode(in_set=True), SimulatedFiles(), random.Random(1)
     world = World(rng, lambda address: None, "", bytes, execute)
     replicas = BullyReplicas(
         NodeConfig(), node.node, NodeIdentity(files, rng), files, node.clock, world
@@ -46,7 +46,7 @@ def test_a_node_alone_does_not_start_if_it_cannot_persist_its_epoch() -> None:
 
 def test_writes_that_wait_for_a_flush_are_committed_before_the_node_stops() -> None:
     threads = Threads()
-    node = MemoryNode(FileOplog(MemoryFiles(), 1, threads, durability="disk"))
+    node = MemoryNode(FileOplog(SimulatedFiles(), 1, threads, durability="disk"))
     admin = node.admin("create-db d t", "use-db d t")
     threads.hold = True
     admin.send("set a 1")
@@ -112,7 +112,10 @@ def test_a_node_keeps_its_data_if_the_empty_nodes_of_its_new_replica_set_start_f
     nodes.run(5.0)
     for place in (2, 3):
         nodes.nodes[place].crash()
-        nodes.nodes[place].disk, nodes.nodes[place].identity_files = MemoryFiles(), MemoryFiles()
+        nodes.nodes[place].disk, nodes.nodes[place].identity_files = (
+            SimulatedFiles(),
+            SimulatedFiles(),
+        )
     nodes.start(2, 3)
     nodes.until(nodes.is_formed)
     assert nodes.ask(3, "use-db d t", "get k")[-1] == "value kept\nok \n"
@@ -120,7 +123,7 @@ def test_a_node_keeps_its_data_if_the_empty_nodes_of_its_new_replica_set_start_f
 
 def test_the_default_write_concern_starts_no_timer_on_a_node_alone() -> None:
     threads = Threads()
-    node = MemoryNode(FileOplog(MemoryFiles(), 1, threads, durability="disk"))
+    node = MemoryNode(FileOplog(SimulatedFiles(), 1, threads, durability="disk"))
     admin = node.admin("create-db d t", "use-db d t")
     assert admin.ask("write-concern") == "write-concern majority 5000\nok \n"
     # The write does not time out, however long the disk takes.

@@ -24,10 +24,10 @@ from nuntwist.server.logger import AuditFile
 from nuntwist.sessions.audit import Audit
 from nuntwist.sessions.session import Session
 from nuntwist.storage.backups.format import ArchiveReader
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.held_threads import Threads
 from tests.support.memory_nodes.restarts import killed, snapshot, start, state
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.forwarding_set import (
     at,
     encoded,
@@ -54,7 +54,7 @@ class Primary:
     :param on: an existing node, or the files from which to start one.
     """
 
-    def __init__(self, on: MemoryFiles | MemoryNode, session: int = 0) -> None:
+    def __init__(self, on: SimulatedFiles | MemoryNode, session: int = 0) -> None:
         self.node = on if isinstance(on, MemoryNode) else start(on)
         self.executor = executor_of(self.node)
         self.session = session or self.open()
@@ -96,7 +96,7 @@ class Primary:
 
 @pytest.mark.parametrize("with_snapshot", [False, True])
 def test_a_request_runs_once_even_after_a_restart(with_snapshot: bool) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     first = Primary(files)
     assert first.run(1, b"create-db d t") == (CREATED,)
     texts = (b"increment n", b"increment $connections", b"set-safe n 9 1", b"set-safe n 1 1")
@@ -120,7 +120,7 @@ def test_a_request_runs_once_even_after_a_restart(with_snapshot: bool) -> None:
 
 
 def test_saved_results_are_dropped_when_the_secondary_has_received_them() -> None:
-    primary = Primary(MemoryFiles())
+    primary = Primary(SimulatedFiles())
     primary.run(1, b"create-db d t")
     for number in range(2, 9):
         assert primary.run(number, b"increment n", lowest=number - 1) == (Written(ANY, ANY),)
@@ -133,7 +133,7 @@ def test_saved_results_are_dropped_when_the_secondary_has_received_them() -> Non
 
 
 def test_a_request_that_changes_nothing_is_not_logged() -> None:
-    primary = Primary(MemoryFiles())
+    primary = Primary(SimulatedFiles())
     primary.node.settle()
     last = primary.node.oplog.last.index
     assert primary.run(1, b"set k v") == (NO_DATABASE,)
@@ -165,7 +165,7 @@ FOREIGN = {
 
 @pytest.mark.parametrize("name", FOREIGN)
 def test_a_call_that_this_node_does_not_know_is_refused_and_changes_nothing(name: str) -> None:
-    primary = Primary(MemoryFiles())
+    primary = Primary(SimulatedFiles())
     primary.run(1, b"create-db d t")
     last = primary.node.oplog.last.index
     assert primary.send(2, FOREIGN[name]) == (NOT_KNOWN,)
@@ -175,7 +175,7 @@ def test_a_call_that_this_node_does_not_know_is_refused_and_changes_nothing(name
 
 @pytest.mark.parametrize("value", [b"", b'"', b"{", b"\xff"])
 def test_a_value_that_is_not_json_is_refused(value: bytes) -> None:
-    primary = Primary(MemoryFiles())
+    primary = Primary(SimulatedFiles())
     primary.run(1, b"create-db d t")
     results = primary.send(2, msgpack.encode(["write", [Write("json", "set", b"k", value)]]))
     assert results == (Error(ErrorKind.INVALID, ANY),)
@@ -211,7 +211,7 @@ def test_the_least_recently_used_session_is_evicted_at_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("nuntwist.pipeline.session_eviction.MAX_SESSIONS", 3)
-    primary = Primary(MemoryFiles())
+    primary = Primary(SimulatedFiles())
     primary.run(1, b"create-db d t")
     others = [primary.open() for _ in range(2)]
     assert primary.run(2, b"set k 1") == (OK,)
@@ -223,7 +223,7 @@ def test_the_least_recently_used_session_is_evicted_at_the_limit(
 
 
 def test_a_request_whose_results_have_expired_gets_an_error_for_each_call() -> None:
-    primary = Primary(MemoryFiles())
+    primary = Primary(SimulatedFiles())
     primary.run(1, b"create-db d t")
     assert primary.run(2, b"set a 1", b"set b 1") == (OK, OK)
     primary.node.clock.advance(response_expiry.KEEP_SECONDS + response_expiry.CHECK_SECONDS)
@@ -241,7 +241,7 @@ def test_a_node_whose_session_is_gone_opens_another(three: MemorySet) -> None:
 
 
 def test_a_command_that_is_repeated_while_it_hashes_a_secret_runs_once() -> None:
-    primary, threads = Primary(MemoryFiles()), Threads()
+    primary, threads = Primary(SimulatedFiles()), Threads()
     primary.node.node.secrets._in_thread = threads
     threads.hold = True
     for _ in range(2):
@@ -253,7 +253,7 @@ def test_a_command_that_is_repeated_while_it_hashes_a_secret_runs_once() -> None
 
 
 def test_a_hash_that_was_started_in_an_earlier_epoch_does_not_complete_the_command() -> None:
-    primary, threads = Primary(MemoryFiles()), Threads()
+    primary, threads = Primary(SimulatedFiles()), Threads()
     primary.node.node.secrets._in_thread = threads
     threads.hold = True
     assert primary.run(1, b"create-db e t") is None
@@ -283,7 +283,7 @@ def test_clients_can_neither_list_nor_write_the_keys_of_forwarding_sessions(
 
 
 def test_a_backup_omits_forwarding_sessions_and_a_restore_keeps_the_current_ones() -> None:
-    primary = Primary(MemoryFiles())
+    primary = Primary(SimulatedFiles())
     primary.run(1, b"create-db d t")
     admin = primary.node.admin("use-db $admin nun-pwd", "set note x")
     data = b""
@@ -320,7 +320,7 @@ def test_a_response_from_another_epoch_node_or_request_is_ignored(three: MemoryS
 def test_the_eviction_order_of_sessions_survives_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nuntwist.pipeline.session_eviction.MAX_SESSIONS", 20)
     monkeypatch.setattr("nuntwist.pipeline.session_eviction.AT_ONCE", 1)
-    files = MemoryFiles()
+    files = SimulatedFiles()
     first = Primary(files)
     opened = [first.open() for _ in range(20)]
     snapshot(first.node)

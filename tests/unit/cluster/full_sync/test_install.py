@@ -14,13 +14,13 @@ from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS as AGAIN
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.data_directory import Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.storage.snapshots.schedule import RETRY_SECONDS
 from nuntwist.storage.snapshots.stores.manifest import manifest_name
 from nuntwist.testing import LineConnection
 from tests.support.memory_nodes.held_threads import Threads
+from tests.support.memory_nodes.simulated_files import Stopped
 from tests.support.memory_sets.full_sync_pair import FullSyncPair, own_writes, trim, whole
 
 OWN = "divergent-3-1.op"

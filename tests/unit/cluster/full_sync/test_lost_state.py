@@ -11,8 +11,8 @@ from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.quiet_set import QuietSet
 
 
@@ -54,7 +54,7 @@ def test_a_member_that_lost_its_log_creates_no_replica_set_while_the_others_are_
     nodes.ask(nodes.form(), "create-db d t", "use-db d t", "set k kept")
     for one in nodes.running():
         one.crash()
-    nodes.nodes[2].disk = MemoryFiles()
+    nodes.nodes[2].disk = SimulatedFiles()
     nodes.start(2)
     nodes.run(10.0)
     assert nodes.primaries() == []
@@ -66,9 +66,9 @@ def test_a_member_that_lost_its_log_creates_no_replica_set_while_the_others_are_
 
 def test_a_member_that_lost_its_log_does_not_serve_if_it_is_started_alone() -> None:
     empty = MemoryNode(in_set=True)
-    identity = NodeIdentity(MemoryFiles(), random.Random(1))
+    identity = NodeIdentity(SimulatedFiles(), random.Random(1))
     identity.save(formed=7)
     world = World(random.Random(1), lambda address: None, "", bytes, execute)
-    BullyReplicas(NodeConfig(), empty.node, identity, MemoryFiles(), empty.clock, world).start()
+    BullyReplicas(NodeConfig(), empty.node, identity, SimulatedFiles(), empty.clock, world).start()
     empty.clock.advance(5.0)
     assert empty.node.replica_set.not_serving() == "no primary is known"

@@ -19,11 +19,11 @@ from nuntwist.net.http.monitoring import (
     worker_metrics,
 )
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.simulation.node import SimulatedNode
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.quiet_set import QuietSet
 
 SHOWN_OTHERWISE = {"connections", "gets", "sets"}
@@ -171,7 +171,7 @@ def test_a_snapshot_updates_its_count_and_timestamp() -> None:
 
 
 def test_a_failed_snapshot_counts_as_a_failure_and_not_as_a_success() -> None:
-    disk = MemoryFiles()
+    disk = SimulatedFiles()
     node = MemoryNode(storage=DiskStorage(disk, execute))
     admin = node.admin("create-db d t")
     disk.failing["write"] = errno.EIO
@@ -183,7 +183,7 @@ def test_a_failed_snapshot_counts_as_a_failure_and_not_as_a_success() -> None:
 
 
 def test_a_full_disk_sets_the_log_failing_metric() -> None:
-    disk = MemoryFiles()
+    disk = SimulatedFiles()
     node = MemoryNode(oplog=FileOplog(disk, 1, execute))
     node.admin("create-db d t").close()
     line = node.tcp()

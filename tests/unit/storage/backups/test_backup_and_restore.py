@@ -11,12 +11,12 @@ from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.database.database import MEMBERS_KEY, RESTORED
 from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, DatabaseHead
 from nuntwist.storage.backups.transfers import AT_ONCE, IDLE_SECONDS
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode, MemoryOplog
 from tests.support.memory_nodes.backups import archive_of, backup, begin, read_on, rest_of, restore
 from tests.support.memory_nodes.faulty import LateOplog
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.memory_set import MemorySet
 
 Contents = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
@@ -112,7 +112,7 @@ def test_a_large_backup_is_read_in_chunks_while_writes_continue(node: MemoryNode
 
 
 def test_a_node_that_refuses_writes_can_be_backed_up() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = MemoryNode(FileOplog(files, 1), DiskStorage(files, maybeDeferred))
     admin = node.admin("create-db d t", "use-db d t")
     files.room = 0
@@ -165,7 +165,7 @@ def test_idle_backups_expire_and_excess_or_invalid_requests_are_refused(node: Me
 
 def test_a_restore_into_an_empty_node_recreates_everything_durably(node: MemoryNode) -> None:
     archive = backup(node)
-    files = MemoryFiles()
+    files = SimulatedFiles()
     fresh = on_files(files)
     admin = fresh.admin()
     assert restore(admin, archive) == ["restored 3 303", "ok "]
@@ -183,7 +183,7 @@ def test_a_restore_into_an_empty_node_recreates_everything_durably(node: MemoryN
         assert contents(backup(fresh)) == contents(archive)
 
 
-def on_files(files: MemoryFiles) -> MemoryNode:
+def on_files(files: SimulatedFiles) -> MemoryNode:
     """Start a node whose log and snapshots are in the given in-memory files."""
     return MemoryNode(FileOplog(files, 1), DiskStorage(files, maybeDeferred))
 
@@ -213,7 +213,7 @@ def test_a_restore_overwrites_an_existing_database_only_if_forced(node: MemoryNo
 def test_a_restored_conflict_with_an_invalid_version_does_not_stop_the_node(version: str) -> None:
     conflict = f"resolve 4 d {version} k a b"
     entries = [("$$token", "h", 0), ("k", "a", -2), ("$conflicts_k_4", conflict, 0)]
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = on_files(files)
     assert restore(node.admin(), archive_of("d", entries, "arbiter")) == ["restored 1 3", "ok "]
     node.oplog.close()
@@ -241,7 +241,7 @@ def test_an_uncommitted_restore_is_invisible_and_is_discarded_at_a_restart(
     node: MemoryNode,
 ) -> None:
     archive = backup(node)
-    files = MemoryFiles()
+    files = SimulatedFiles()
     for snapshotted in (False, True):
         fresh = on_files(files)
         admin = fresh.admin()

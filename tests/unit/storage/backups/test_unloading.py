@@ -9,11 +9,12 @@ from twisted.internet.defer import execute
 
 from nuntwist.base.limits import Limits
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import Files, MemoryFiles
+from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.backups import archive_of, restore
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 OLD = "o" * 60_000
 NEW = "n" * 60_000
@@ -23,7 +24,7 @@ def archive(value: str) -> bytes:
     return archive_of("d", [("$$token", "tok", 0), ("k", value, 0)])
 
 
-def start(files: MemoryFiles, *, offline: bool = False) -> MemoryNode:
+def start(files: SimulatedFiles, *, offline: bool = False) -> MemoryNode:
     recover = Node.recover
 
     def recover_for_restore(node: Node, files: Files) -> int:
@@ -43,8 +44,8 @@ def value_in(node: MemoryNode) -> str:
 
 
 @pytest.fixture
-def files() -> MemoryFiles:
-    files = MemoryFiles()
+def files() -> SimulatedFiles:
+    files = SimulatedFiles()
     node = start(files)
     assert restore(node.admin(), archive(OLD))[0].startswith("restored")
     assert "--offline" in restore(node.admin(), archive(NEW), "force")[0]
@@ -53,7 +54,9 @@ def files() -> MemoryFiles:
     return files
 
 
-def test_an_interrupted_restore_leaves_the_old_data_and_can_be_repeated(files: MemoryFiles) -> None:
+def test_an_interrupted_restore_leaves_the_old_data_and_can_be_repeated(
+    files: SimulatedFiles,
+) -> None:
     node = start(files, offline=True)
     admin = node.admin()
     admin.ask("restore-begin force")
@@ -68,13 +71,13 @@ def test_an_interrupted_restore_leaves_the_old_data_and_can_be_repeated(files: M
     assert value_in(start(files)) == NEW
 
 
-def test_a_database_with_writes_after_its_snapshot_is_loaded(files: MemoryFiles) -> None:
+def test_a_database_with_writes_after_its_snapshot_is_loaded(files: SimulatedFiles) -> None:
     admin = start(files).admin()
     restore(admin, archive_of("d", [("later", "1", 0)]), "merge")
     assert value_in(start(files, offline=True)) == OLD
 
 
-def test_an_unloaded_database_never_replaces_its_snapshot(files: MemoryFiles) -> None:
+def test_an_unloaded_database_never_replaces_its_snapshot(files: SimulatedFiles) -> None:
     node = start(files, offline=True)
     failures: list[object] = []
     database = node.node.catalogue.by_name[b"d"]

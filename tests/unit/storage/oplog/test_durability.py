@@ -17,7 +17,7 @@ from twisted.logger import capturedLogs
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.errors import LogFailed, StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.storage.data_directory import IN_MEMORY_RESERVE, DiskFiles, Stopped
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing import MemoryNode
@@ -25,6 +25,7 @@ from nuntwist.testing.conformance.oplog import OplogConformance, received
 from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, run
 from tests.support.memory_nodes.faulty import FaultyFiles, Threads
 from tests.support.memory_nodes.oplogs import ENDS, opened
+from tests.support.memory_nodes.simulated_files import IN_MEMORY_RESERVE, Stopped
 
 LIMIT = 3_000
 DURABILITIES = ("os", "interval", "disk")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from nuntwist.base.log_entry import Epoch
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing.conformance.oplog_entries import run
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 
 def test_the_epoch_of_each_entry_is_tracked_through_truncation_and_trimming() -> None:
-    log = FileOplog(MemoryFiles(), 1, limit=500)
+    log = FileOplog(SimulatedFiles(), 1, limit=500)
     log.open()
     assert (log.epoch_at(5), log.latest_epochs(3)) == (None, ())
     first, second, third = Epoch(1, 1), Epoch(1, 2), Epoch(4, 1)
@@ -31,7 +31,7 @@ def test_the_epoch_of_each_entry_is_tracked_through_truncation_and_trimming() ->
 
 
 def test_a_cleaned_log_knows_its_last_epoch_after_a_restart() -> None:
-    files, epoch = MemoryFiles(), Epoch(3, 7)
+    files, epoch = SimulatedFiles(), Epoch(3, 7)
     log = FileOplog(files, 1, limit=500)
     log.open()
     for index in range(1, 4):
@@ -44,7 +44,7 @@ def test_a_cleaned_log_knows_its_last_epoch_after_a_restart() -> None:
 
 
 def test_a_cleaned_log_knows_its_last_epoch_after_a_power_loss() -> None:
-    files, epoch = MemoryFiles(), Epoch(3, 7)
+    files, epoch = SimulatedFiles(), Epoch(3, 7)
     log = FileOplog(files, 1, limit=5_000, durability="os")
     log.open()
     while log.segments < 3:

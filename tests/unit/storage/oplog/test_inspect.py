@@ -12,7 +12,7 @@ import pytest
 
 from nuntwist.base.log_entry import LogEntry, Position
 from nuntwist.errors import CorruptData
-from nuntwist.storage.data_directory import MemoryFiles, Stopped, write_all
+from nuntwist.storage.data_directory import write_all
 from nuntwist.storage.oplog import inspect
 from nuntwist.storage.oplog.flushed_index import FLUSHED
 from nuntwist.storage.oplog.inspect import Logged, read_entries, segment_reports
@@ -29,12 +29,13 @@ from nuntwist.storage.oplog.segment import (
 )
 from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, op, run
 from tests.support.cases import bits
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 ORIGIN = 0x55
 ONE, TWO, THREE = segment_name(1), segment_name(5), segment_name(8)
 
 
-def put(files: MemoryFiles, name: str, data: bytes) -> None:
+def put(files: SimulatedFiles, name: str, data: bytes) -> None:
     """Write and flush a file, so that it survives a power loss."""
     handle = files.create(name)
     write_all(handle, data)
@@ -45,41 +46,41 @@ def segment(*batches: Sequence[LogEntry]) -> bytes:
     return SEGMENT_HEAD + b"".join(encode(EPOCH, ORIGIN, ops) for ops in batches)
 
 
-def log_of(*segments: bytes, names: Sequence[str] = (ONE, TWO, THREE)) -> MemoryFiles:
-    files = MemoryFiles()
+def log_of(*segments: bytes, names: Sequence[str] = (ONE, TWO, THREE)) -> SimulatedFiles:
+    files = SimulatedFiles()
     for name, data in zip(names, segments, strict=False):
         put(files, name, data)
     return files
 
 
-def three() -> MemoryFiles:
+def three() -> SimulatedFiles:
     """Return a log of three segments, with the entries 1 to 4, 5 to 7, and 8 to 9."""
     return log_of(
         segment(run(1, 1), run(2, 3)), segment(run(5, 1), run(6, 2)), segment(run(8, 1), run(9, 1))
     )
 
 
-def opened(files: MemoryFiles) -> FileOplog:
+def opened(files: SimulatedFiles) -> FileOplog:
     log = FileOplog(files, ORIGIN)
     log.open()
     return log
 
 
-def contents(files: MemoryFiles) -> dict[str, bytes]:
+def contents(files: SimulatedFiles) -> dict[str, bytes]:
     return {name: bytes(data) for name, data in files.contents.items()}
 
 
-def damages(files: MemoryFiles) -> list[CorruptData]:
+def damages(files: SimulatedFiles) -> list[CorruptData]:
     return [report.damage for report in segment_reports(files) if report.damage is not None]
 
 
-def repaired(files: MemoryFiles) -> RepairPlan:
+def repaired(files: SimulatedFiles) -> RepairPlan:
     todo = plan(files)
     list(carry_out(files, todo))
     return todo
 
 
-def ops_of(files: MemoryFiles, start: int = 1, database: int | None = None) -> list[LogEntry]:
+def ops_of(files: SimulatedFiles, start: int = 1, database: int | None = None) -> list[LogEntry]:
     return [one.entry for one in read_entries(files, start, database) if isinstance(one, Logged)]
 
 
@@ -171,7 +172,7 @@ def test_the_entries_before_a_damaged_record_are_returned() -> None:
         ops_of(files)
 
 
-class Dropping(MemoryFiles):
+class Dropping(SimulatedFiles):
     """Files in which a segment disappears after it was listed, as when a node trims its log."""
 
     gone = ""
@@ -206,7 +207,7 @@ class Window(io.BytesIO):
         return super().read(size)
 
 
-class Windows(MemoryFiles):
+class Windows(SimulatedFiles):
     def open_read(self, name: str) -> BinaryIO:
         return Window(super().open_read(name).read())
 
@@ -260,7 +261,7 @@ def test_every_flipped_bit_is_detected_and_the_repair_keeps_the_records_before_i
                 assert all_of(opened(files)) == run(1, before + 1)
 
 
-def saved_bytes(files: MemoryFiles) -> bytes:
+def saved_bytes(files: SimulatedFiles) -> bytes:
     """Join the segments and the ``.cut-`` files in log order, to show that no byte was lost.
 
     Segment headers that the log has rewritten on opening are left out.
@@ -315,7 +316,7 @@ def test_a_second_repair_does_not_overwrite_the_files_of_the_first() -> None:
 
 
 def test_the_repair_plan_reports_the_range_of_lost_entries() -> None:
-    def lost(files: MemoryFiles) -> tuple[object, object]:
+    def lost(files: SimulatedFiles) -> tuple[object, object]:
         todo = plan(files)
         return todo.last, todo.lost
 
@@ -334,7 +335,7 @@ def test_the_repair_plan_reports_the_range_of_lost_entries() -> None:
     del files.contents[ONE]
     assert lost(files) == (9, None)
     assert plan(files).first == 5
-    assert plan(MemoryFiles()) == RepairPlan((), 1, 0)
+    assert plan(SimulatedFiles()) == RepairPlan((), 1, 0)
 
 
 def test_removing_stray_bytes_between_consecutive_segments_loses_no_entry() -> None:
@@ -397,7 +398,7 @@ def test_a_repair_sets_a_damaged_base_file_aside_and_keeps_the_entries() -> None
 # -- crashes and disks that fail ------------------------------------------------------------------
 
 
-def damaged() -> MemoryFiles:
+def damaged() -> SimulatedFiles:
     files = log_of(
         segment(run(1, 1), run(2, 3)),
         segment(run(5, 1), run(6, 2)),

@@ -10,11 +10,11 @@ from twisted.internet.defer import maybeDeferred
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from nuntwist.base.limits import Limits
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.restarts import killed, recover, snapshot, state, using
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 LIMIT = 8_000
 
@@ -27,16 +27,16 @@ def events() -> Iterator[list[LogEvent]]:
     globalLogPublisher.removeObserver(events.append)
 
 
-def start(files: MemoryFiles) -> MemoryNode:
+def start(files: SimulatedFiles) -> MemoryNode:
     oplog = FileOplog(files, 1, limit=LIMIT)
     return MemoryNode(oplog, DiskStorage(files, maybeDeferred), limits=Limits(replay=LIMIT // 4))
 
 
-def logs(files: MemoryFiles) -> list[str]:
+def logs(files: SimulatedFiles) -> list[str]:
     return [name for name in files.contents if name.startswith("oplog-")]
 
 
-def written(files: MemoryFiles, commands: int, seed: int = 1) -> MemoryNode:
+def written(files: SimulatedFiles, commands: int, seed: int = 1) -> MemoryNode:
     """Return a node after random writes, with a snapshot taken whenever one was due."""
     node, rng = start(files), random.Random(seed)
     node.admin("create-db d t", "create-db e t")
@@ -51,7 +51,7 @@ def written(files: MemoryFiles, commands: int, seed: int = 1) -> MemoryNode:
 
 
 def test_the_log_stays_within_its_limit_and_nothing_is_lost() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = written(files, 600)
     assert node.oplog.last.index > 400
     assert node.oplog.first > 100
@@ -64,7 +64,7 @@ def test_the_log_stays_within_its_limit_and_nothing_is_lost() -> None:
 
 @pytest.mark.many_cases
 def test_a_kill_after_any_write_loses_nothing_while_the_log_is_trimmed() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node, rng = start(files), random.Random(7)
     node.admin("create-db d t")
     client = using(node)
@@ -79,7 +79,7 @@ def test_a_kill_after_any_write_loses_nothing_while_the_log_is_trimmed() -> None
 def test_without_snapshots_the_log_is_not_trimmed_and_writes_are_refused(
     events: list[LogEvent],
 ) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     admin = node.admin("create-db d t")
     client = using(node)
@@ -104,7 +104,7 @@ def test_without_snapshots_the_log_is_not_trimmed_and_writes_are_refused(
 
 
 def test_an_unchanged_database_does_not_keep_the_log_from_being_trimmed() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = start(files)
     node.admin("create-db d t", "create-db still t")
     using(node, "still").send("set k v")
@@ -118,7 +118,7 @@ def test_an_unchanged_database_does_not_keep_the_log_from_being_trimmed() -> Non
 
 
 def test_oplog_state_describes_the_log_and_oplog_clean_trims_it() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = written(files, 50)
     admin = node.admin()
     snapshot(node)
@@ -145,7 +145,7 @@ def test_oplog_state_describes_the_log_and_oplog_clean_trims_it() -> None:
 
 
 def test_oplog_clean_keeps_the_entries_that_no_snapshot_covers() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = written(files, 20)
     admin, client = node.admin(), using(node)
     snapshot(node)
@@ -160,7 +160,7 @@ def test_oplog_clean_keeps_the_entries_that_no_snapshot_covers() -> None:
 
 @pytest.mark.parametrize("lost", ["snapshots", "first segments"])
 def test_a_gap_between_snapshots_and_log_stops_the_start(lost: str) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     node = written(files, 400)
     client = using(node)
     for number in range(20):
@@ -177,7 +177,7 @@ def test_a_gap_between_snapshots_and_log_stops_the_start(lost: str) -> None:
 
 
 def test_oplog_state_includes_the_writes_that_were_pipelined_before_it() -> None:
-    node = start(MemoryFiles())
+    node = start(SimulatedFiles())
     node.admin("create-db d t")
     client = node.admin("use-db d t")
     client.send("set a 1\nset b 1\noplog-state")

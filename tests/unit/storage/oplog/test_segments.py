@@ -16,7 +16,6 @@ from zope.interface import provider
 from nuntwist.base.log_entry import START, Position
 from nuntwist.errors import CorruptData, LogFailed, StartError
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog import segment
 from nuntwist.storage.oplog.flushed_index import FLUSHED, forget_flushed
 from nuntwist.storage.oplog.log import FileOplog
@@ -26,6 +25,7 @@ from nuntwist.testing.conformance.oplog import OplogConformance
 from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, run
 from tests.support.cases import bits
 from tests.support.memory_nodes.faulty import Threads
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 NAME = segment_name(1)
 ORIGIN = 0x55
@@ -33,7 +33,7 @@ ORIGIN = 0x55
 
 class TestFileOplog(OplogConformance):
     def make(self) -> IOplog:
-        self.files = MemoryFiles()
+        self.files = SimulatedFiles()
         return FileOplog(self.files, ORIGIN)
 
     def again(self, log: IOplog) -> IOplog:
@@ -76,8 +76,8 @@ class TestFileOplog(OplogConformance):
 
 
 @pytest.fixture
-def files() -> MemoryFiles:
-    return MemoryFiles()
+def files() -> SimulatedFiles:
+    return SimulatedFiles()
 
 
 @pytest.fixture
@@ -100,17 +100,17 @@ def warnings() -> Iterator[list[LogEvent]]:
     globalLogPublisher.removeObserver(observe)
 
 
-def opened(files: MemoryFiles) -> FileOplog:
+def opened(files: SimulatedFiles) -> FileOplog:
     log = FileOplog(files, ORIGIN)
     log.open()
     return log
 
 
-def segments_of(files: MemoryFiles) -> dict[str, bytearray]:
+def segments_of(files: SimulatedFiles) -> dict[str, bytearray]:
     return {name: data for name, data in files.contents.items() if name != FLUSHED}
 
 
-def fill(files: MemoryFiles, batches: int = 3) -> bytes:
+def fill(files: SimulatedFiles, batches: int = 3) -> bytes:
     """Append batches of two entries each, and return the contents of the segment."""
     log = opened(files)
     for number in range(batches):
@@ -121,7 +121,7 @@ def fill(files: MemoryFiles, batches: int = 3) -> bytes:
 # -- what is written -----------------------------------------------------------------------------
 
 
-def test_a_batch_is_one_record_written_at_once(files: MemoryFiles) -> None:
+def test_a_batch_is_one_record_written_at_once(files: SimulatedFiles) -> None:
     log = opened(files)
     steps = files.steps
     log.append(EPOCH, run(1, 100))
@@ -129,13 +129,13 @@ def test_a_batch_is_one_record_written_at_once(files: MemoryFiles) -> None:
     assert files.contents[NAME] == SEGMENT_HEAD + encode(EPOCH, ORIGIN, run(1, 100))
 
 
-def test_appended_entries_survive_a_kill(files: MemoryFiles) -> None:
+def test_appended_entries_survive_a_kill(files: SimulatedFiles) -> None:
     fill(files)
     files.restart()
     assert all_of(opened(files)) == run(1, 6)
 
 
-def test_closing_the_log_makes_its_entries_survive_a_power_loss(files: MemoryFiles) -> None:
+def test_closing_the_log_makes_its_entries_survive_a_power_loss(files: SimulatedFiles) -> None:
     log = opened(files)
     log.append(EPOCH, run(1, 2))
     log.close()
@@ -149,10 +149,10 @@ def test_closing_the_log_makes_its_entries_survive_a_power_loss(files: MemoryFil
 
 
 def test_a_tail_torn_at_any_byte_is_truncated_with_a_warning(
-    files: MemoryFiles, warnings: list[LogEvent]
+    files: SimulatedFiles, warnings: list[LogEvent]
 ) -> None:
     whole = fill(files, 3)
-    remaining = len(fill(MemoryFiles(), 2))
+    remaining = len(fill(SimulatedFiles(), 2))
     for size in range(remaining, len(whole)):
         forget_flushed(files)
         files.contents[NAME][:] = whole[:size]
@@ -170,7 +170,7 @@ def test_a_tail_torn_at_any_byte_is_truncated_with_a_warning(
     assert all_of(opened(files)) == run(1, 6)
 
 
-def test_a_segment_with_a_torn_header_opens_as_an_empty_log(files: MemoryFiles) -> None:
+def test_a_segment_with_a_torn_header_opens_as_an_empty_log(files: SimulatedFiles) -> None:
     for size in range(len(SEGMENT_HEAD) + 1):
         for begin in (SEGMENT_HEAD[:size], bytes(size)):
             forget_flushed(files)
@@ -183,7 +183,7 @@ def test_a_segment_with_a_torn_header_opens_as_an_empty_log(files: MemoryFiles) 
 
 @pytest.mark.parametrize("size", [1, 59, 60, 61, 4096, 200_000])
 def test_zeros_at_the_end_are_a_torn_tail(
-    files: MemoryFiles, warnings: list[LogEvent], size: int
+    files: SimulatedFiles, warnings: list[LogEvent], size: int
 ) -> None:
     whole = fill(files)
     files.contents[NAME] += bytes(size)
@@ -192,7 +192,7 @@ def test_zeros_at_the_end_are_a_torn_tail(
     assert [event["lost"] for event in warnings] == [size]
 
 
-def test_zeros_that_are_followed_by_data_count_as_damage(files: MemoryFiles) -> None:
+def test_zeros_that_are_followed_by_data_count_as_damage(files: SimulatedFiles) -> None:
     whole = fill(files)
     files.contents[NAME] += bytes(500) + b"x"
     with pytest.raises(CorruptData) as caught:
@@ -200,9 +200,9 @@ def test_zeros_that_are_followed_by_data_count_as_damage(files: MemoryFiles) -> 
     assert caught.value.offset == len(whole)
 
 
-def test_a_crash_at_any_step_keeps_exactly_the_acknowledged_entries(files: MemoryFiles) -> None:
+def test_a_crash_at_any_step_keeps_exactly_the_acknowledged_entries(files: SimulatedFiles) -> None:
     for stop_at in range(12):
-        files = MemoryFiles()
+        files = SimulatedFiles()
         files.stop_at = stop_at
         acknowledged = 0
         with suppress(Stopped):
@@ -218,11 +218,11 @@ def test_a_crash_at_any_step_keeps_exactly_the_acknowledged_entries(files: Memor
 # -- damage --------------------------------------------------------------------------------------
 
 
-def test_every_flipped_bit_stops_the_start_and_changes_nothing(files: MemoryFiles) -> None:
+def test_every_flipped_bit_stops_the_start_and_changes_nothing(files: SimulatedFiles) -> None:
     whole = fill(files)
     ends = [len(SEGMENT_HEAD)]
     for number in range(3):
-        ends.append(len(fill(MemoryFiles(), number + 1)))
+        ends.append(len(fill(SimulatedFiles(), number + 1)))
     for at in range(len(whole)):
         for bit in bits(at):
             damaged = bytearray(whole)
@@ -239,7 +239,7 @@ def test_every_flipped_bit_stops_the_start_and_changes_nothing(files: MemoryFile
             assert bytes(files.contents[NAME]) == before
 
 
-def test_a_record_missing_from_the_middle_counts_as_damage(files: MemoryFiles) -> None:
+def test_a_record_missing_from_the_middle_counts_as_damage(files: SimulatedFiles) -> None:
     log = opened(files)
     sizes = [log.size]
     for number in range(3):
@@ -250,7 +250,7 @@ def test_a_record_missing_from_the_middle_counts_as_damage(files: MemoryFiles) -
         opened(files)
 
 
-def test_damage_that_appears_after_opening_is_detected_on_reading(files: MemoryFiles) -> None:
+def test_damage_that_appears_after_opening_is_detected_on_reading(files: SimulatedFiles) -> None:
     fill(files)
     log = opened(files)
     files.contents[NAME][-1] ^= 1
@@ -262,7 +262,7 @@ def test_damage_that_appears_after_opening_is_detected_on_reading(files: MemoryF
     "begin", [b"something else entirely", b"NUNLOG\n" + bytes(9), b"x", bytes(17)]
 )
 def test_a_file_that_is_not_a_segment_is_refused_and_left_unchanged(
-    files: MemoryFiles, begin: bytes
+    files: SimulatedFiles, begin: bytes
 ) -> None:
     files.contents[NAME] = bytearray(begin)
     with pytest.raises(CorruptData, match="is not a log segment"):
@@ -270,7 +270,7 @@ def test_a_file_that_is_not_a_segment_is_refused_and_left_unchanged(
     assert files.contents[NAME] == begin
 
 
-def test_a_segment_in_a_newer_format_is_reported_as_such(files: MemoryFiles) -> None:
+def test_a_segment_in_a_newer_format_is_reported_as_such(files: SimulatedFiles) -> None:
     files.contents[NAME] = bytearray(SEGMENT_HEAD.replace(b"\x01", b"\x02"))
     with pytest.raises(CorruptData, match="newer release"):
         opened(files)
@@ -281,7 +281,7 @@ def test_a_segment_in_a_newer_format_is_reported_as_such(files: MemoryFiles) -> 
 
 @pytest.mark.parametrize("at_most", [1, 7, 52, 100])
 def test_short_writes_are_continued_until_the_record_is_complete(
-    files: MemoryFiles, at_most: int
+    files: SimulatedFiles, at_most: int
 ) -> None:
     log = opened(files)
     files.at_most = at_most
@@ -292,7 +292,7 @@ def test_short_writes_are_continued_until_the_record_is_complete(
     )
 
 
-def test_a_write_of_zero_bytes_is_treated_as_a_full_disk(files: MemoryFiles) -> None:
+def test_a_write_of_zero_bytes_is_treated_as_a_full_disk(files: SimulatedFiles) -> None:
     log = opened(files)
     files.at_most = 0
     with pytest.raises(LogFailed, match="No space left on device"):
@@ -301,7 +301,7 @@ def test_a_write_of_zero_bytes_is_treated_as_a_full_disk(files: MemoryFiles) -> 
 
 @pytest.mark.parametrize("operation", ["open", "write"])
 def test_a_log_that_cannot_be_opened_stops_the_start_with_one_sentence(
-    files: MemoryFiles, operation: str
+    files: SimulatedFiles, operation: str
 ) -> None:
     files.failing[operation] = errno.EROFS
     with pytest.raises(
@@ -312,7 +312,7 @@ def test_a_log_that_cannot_be_opened_stops_the_start_with_one_sentence(
 
 @pytest.mark.parametrize("operation", ["truncate", "sync"])
 def test_a_torn_tail_that_cannot_be_truncated_stops_the_start(
-    files: MemoryFiles, operation: str
+    files: SimulatedFiles, operation: str
 ) -> None:
     whole = fill(files)
     del files.contents[NAME][-1:]
@@ -325,7 +325,7 @@ def test_a_torn_tail_that_cannot_be_truncated_stops_the_start(
 
 
 def test_a_failure_of_the_flush_on_closing_is_logged(
-    files: MemoryFiles, warnings: list[LogEvent]
+    files: SimulatedFiles, warnings: list[LogEvent]
 ) -> None:
     log = opened(files)
     log.append(EPOCH, run(1, 1))
@@ -335,7 +335,7 @@ def test_a_failure_of_the_flush_on_closing_is_logged(
 
 
 def test_entries_are_plain_tuples_that_the_garbage_collector_need_not_track(
-    files: MemoryFiles,
+    files: SimulatedFiles,
 ) -> None:
     fill(files)
     (first, *_) = all_of(opened(files))
@@ -346,14 +346,14 @@ def test_entries_are_plain_tuples_that_the_garbage_collector_need_not_track(
 # -- many segments ---------------------------------------------------------------------------------
 
 
-def small(files: MemoryFiles, limit: int = 5_000) -> FileOplog:
+def small(files: SimulatedFiles, limit: int = 5_000) -> FileOplog:
     """Open a log whose segments hold a few hundred bytes each."""
     log = FileOplog(files, ORIGIN, limit=limit)
     log.open()
     return log
 
 
-def filled(files: MemoryFiles, batches: int, limit: int = 5_000) -> FileOplog:
+def filled(files: SimulatedFiles, batches: int, limit: int = 5_000) -> FileOplog:
     log = small(files, limit)
     for number in range(batches):
         log.append(EPOCH, run(1 + 3 * number, 3))
@@ -366,7 +366,7 @@ def done(deferred: Deferred[int]) -> int:
     return fired[0]
 
 
-def test_a_new_segment_starts_when_the_current_one_is_full(files: MemoryFiles) -> None:
+def test_a_new_segment_starts_when_the_current_one_is_full(files: SimulatedFiles) -> None:
     log = filled(files, 30)
     assert log.segments == len(segments_of(files)) > 5
     for name, data in files.contents.items():
@@ -383,7 +383,7 @@ def test_a_new_segment_starts_when_the_current_one_is_full(files: MemoryFiles) -
     assert all_of(small(files), 89) == run(90, 2)
 
 
-def test_all_segments_but_the_last_survive_a_power_loss(files: MemoryFiles) -> None:
+def test_all_segments_but_the_last_survive_a_power_loss(files: SimulatedFiles) -> None:
     log = filled(files, 30)
     log.append(EPOCH, run(91, 1))
     last = list(segments_of(files))[-1]
@@ -394,10 +394,10 @@ def test_all_segments_but_the_last_survive_a_power_loss(files: MemoryFiles) -> N
 
 
 def test_a_crash_at_any_step_of_rotation_keeps_exactly_the_acknowledged_entries(
-    files: MemoryFiles,
+    files: SimulatedFiles,
 ) -> None:
     for stop_at in range(60):
-        files = MemoryFiles()
+        files = SimulatedFiles()
         files.stop_at = stop_at
         acknowledged = 0
         with suppress(Stopped):
@@ -416,7 +416,7 @@ def test_a_crash_at_any_step_of_rotation_keeps_exactly_the_acknowledged_entries(
     gc.collect()
 
 
-def test_a_gap_between_segments_stops_the_start(files: MemoryFiles) -> None:
+def test_a_gap_between_segments_stops_the_start(files: SimulatedFiles) -> None:
     filled(files, 30)
     names = list(segments_of(files))
     del files.contents[names[2]]
@@ -426,7 +426,9 @@ def test_a_gap_between_segments_stops_the_start(files: MemoryFiles) -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 30, 200])
-def test_a_tail_torn_before_the_last_segment_stops_the_start(files: MemoryFiles, cut: int) -> None:
+def test_a_tail_torn_before_the_last_segment_stops_the_start(
+    files: SimulatedFiles, cut: int
+) -> None:
     filled(files, 30)
     name = list(segments_of(files))[2]
     del files.contents[name][-cut:]
@@ -436,7 +438,7 @@ def test_a_tail_torn_before_the_last_segment_stops_the_start(files: MemoryFiles,
 
 @pytest.mark.parametrize("is_full", [False, True])
 def test_a_full_segment_is_used_until_the_next_can_be_created(
-    files: MemoryFiles, is_full: bool
+    files: SimulatedFiles, is_full: bool
 ) -> None:
     log = small(files)
     while log.size < 400:
@@ -457,7 +459,7 @@ def test_a_full_segment_is_used_until_the_next_can_be_created(
 
 
 def test_the_oldest_covered_segments_are_deleted_until_the_log_fits_its_limit(
-    files: MemoryFiles,
+    files: SimulatedFiles,
 ) -> None:
     log = filled(files, 60, limit=9_000)
     assert log.size > 9_000
@@ -483,7 +485,7 @@ def test_the_oldest_covered_segments_are_deleted_until_the_log_fits_its_limit(
 
 
 def test_at_twice_the_limit_writes_are_refused_until_the_log_is_trimmed(
-    files: MemoryFiles, warnings: list[LogEvent]
+    files: SimulatedFiles, warnings: list[LogEvent]
 ) -> None:
     log = small(files, limit=3_000)
     while log.refusal is None:
@@ -499,7 +501,7 @@ def test_at_twice_the_limit_writes_are_refused_until_the_log_is_trimmed(
 
 
 def test_a_segment_that_cannot_be_created_is_reported_once(
-    files: MemoryFiles, warnings: list[LogEvent], monkeypatch: pytest.MonkeyPatch
+    files: SimulatedFiles, warnings: list[LogEvent], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(name: str) -> None:
         raise OSError(errno.EACCES, "Permission denied")
@@ -512,7 +514,7 @@ def test_a_segment_that_cannot_be_created_is_reported_once(
 
 
 def test_a_segment_that_cannot_be_removed_leaves_no_gap(
-    files: MemoryFiles, warnings: list[LogEvent]
+    files: SimulatedFiles, warnings: list[LogEvent]
 ) -> None:
     log = filled(files, 60, limit=9_000)
     before = list(segments_of(files))
@@ -525,7 +527,7 @@ def test_a_segment_that_cannot_be_removed_leaves_no_gap(
     assert small(files).last.index == 180
 
 
-def test_the_next_segment_starts_only_after_the_full_one_is_flushed(files: MemoryFiles) -> None:
+def test_the_next_segment_starts_only_after_the_full_one_is_flushed(files: SimulatedFiles) -> None:
     """Otherwise a power loss could leave a gap between the two segments."""
     threads = Threads()
     log = FileOplog(files, ORIGIN, threads, limit=5_000)
@@ -543,7 +545,7 @@ def test_the_next_segment_starts_only_after_the_full_one_is_flushed(files: Memor
 
 
 def test_concurrent_requests_to_trim_delete_each_segment_once(
-    files: MemoryFiles, warnings: list[LogEvent]
+    files: SimulatedFiles, warnings: list[LogEvent]
 ) -> None:
     filled(files, 60, limit=9_000)
     calls: list[tuple[Callable[..., int], Any, Deferred[int]]] = []
@@ -567,7 +569,7 @@ def test_concurrent_requests_to_trim_delete_each_segment_once(
 
 
 def test_write_back_is_requested_from_the_kernel_as_the_log_grows(
-    files: MemoryFiles, monkeypatch: pytest.MonkeyPatch
+    files: SimulatedFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[str] = []
 
@@ -589,7 +591,7 @@ def test_write_back_is_requested_from_the_kernel_as_the_log_grows(
         never.append(Deferred())
         return never[-1]
 
-    log = FileOplog(MemoryFiles(), ORIGIN, slow)
+    log = FileOplog(SimulatedFiles(), ORIGIN, slow)
     log.open()
     while log.size < 5_500:
         log.append(EPOCH, run(log.count + 1, 3))

@@ -10,7 +10,6 @@ import pytest
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.errors import CorruptData
 from nuntwist.server.data_loading import accept_loss, accept_torn_write
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.flushed_index import FLUSHED
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.repair import carry_out, plan
@@ -18,19 +17,20 @@ from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
 from nuntwist.storage.oplog.torn_writes import SECTOR
 from nuntwist.testing import memory_storage
 from nuntwist.testing.conformance.oplog_entries import EPOCH, run
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 NAME = segment_name(1)
 
 
-def opened(files: MemoryFiles) -> FileOplog:
+def opened(files: SimulatedFiles) -> FileOplog:
     log = FileOplog(files, 1)
     log.open()
     return log
 
 
-def written(*values: bytes) -> tuple[MemoryFiles, list[int]]:
+def written(*values: bytes) -> tuple[SimulatedFiles, list[int]]:
     """Return a log with a record for each value, and the offsets at which the records end."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     log = opened(files)
     ends = []
     for value, entry in zip(values, run(1, len(values)), strict=True):
@@ -39,7 +39,7 @@ def written(*values: bytes) -> tuple[MemoryFiles, list[int]]:
     return files, ends
 
 
-def zero(files: MemoryFiles, start: int, end: int | None = None) -> bytes:
+def zero(files: SimulatedFiles, start: int, end: int | None = None) -> bytes:
     content = files.contents[NAME]
     content[start:end] = bytes(len(content[start:end]))
     return bytes(content)
@@ -119,9 +119,9 @@ def test_a_member_with_a_torn_write_does_not_count_as_complete() -> None:
     assert NodeIdentity(files, random.Random(1)).hard_state.incomplete
 
 
-def flushed_and_killed() -> tuple[MemoryFiles, list[int]]:
+def flushed_and_killed() -> tuple[SimulatedFiles, list[int]]:
     """Return a log of 100 flushed records that was not closed, and the ends of the records."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     log = FileOplog(files, 1, durability="disk")
     log.open()
     ends = []

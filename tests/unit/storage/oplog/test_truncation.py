@@ -10,7 +10,7 @@ import pytest
 
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.errors import LogFailed, StorageUnavailable
-from nuntwist.storage.data_directory import COPIED_AT_ONCE, MemoryFiles, Stopped
+from nuntwist.storage.data_directory import COPIED_AT_ONCE
 from nuntwist.storage.oplog.inspect import Logged, read_entries
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import split
@@ -18,6 +18,7 @@ from nuntwist.storage.oplog.segment import INDEX_EVERY, SEGMENT_HEAD, segment_na
 from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, op, run
 from tests.support.memory_nodes.faulty import FaultyFiles, Threads
 from tests.support.memory_nodes.oplogs import ENDS, opened
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 NAME = "divergent-3-8.op"
 PLACES = pytest.mark.parametrize("index", [0, 2, 8, 12, 18, 30])
@@ -25,7 +26,7 @@ PLACES = pytest.mark.parametrize("index", [0, 2, 8, 12, 18, 30])
 ALL = 32
 
 
-def several(files: MemoryFiles) -> FileOplog:
+def several(files: SimulatedFiles) -> FileOplog:
     """Return a flushed log of several segments."""
     log = opened(files)
     for first in range(1, ALL, 2):
@@ -35,7 +36,7 @@ def several(files: MemoryFiles) -> FileOplog:
     return log
 
 
-def segments(files: MemoryFiles) -> list[str]:
+def segments(files: SimulatedFiles) -> list[str]:
     return [name for name in files.contents if name.startswith("oplog-0")]
 
 

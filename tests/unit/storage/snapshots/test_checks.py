@@ -8,11 +8,11 @@ import pytest
 from twisted.internet.defer import Deferred, execute
 
 from nuntwist.base.limits import Limits
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.checks import LIST_SECONDS, VERIFY_SECONDS
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.inspect import snapshot_reports
 from tests.support.memory_nodes.restarts import killed, snapshot, start, state, using
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 each_file = pytest.mark.parametrize("which", ["manifest", "base", "delta", "admin", "admin base"])
 
@@ -21,7 +21,7 @@ class Running:
     """A node whose database has a base (a full snapshot) and a delta (the changes since then)."""
 
     def __init__(self) -> None:
-        self.files = MemoryFiles()
+        self.files = SimulatedFiles()
         self.node = start(self.files, limits=Limits(delta_file=0))
         self.node.admin("create-db d t", "use-db d t", *(f"set k{n} v" for n in range(50)))
         snapshot(self.node)

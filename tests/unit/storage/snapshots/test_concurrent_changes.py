@@ -9,21 +9,21 @@ import pytest
 from twisted.internet.defer import maybeDeferred
 
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode, MemoryOplog, memory_storage
 from nuntwist.testing.conformance.storage import done, entries, header, load, save, split
 from tests.support.memory_nodes.faulty import Threads
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 
-def opened(files: MemoryFiles, in_thread: Any = maybeDeferred) -> DiskStorage:
+def opened(files: SimulatedFiles, in_thread: Any = maybeDeferred) -> DiskStorage:
     storage = DiskStorage(files, in_thread)
     storage.open()
     return storage
 
 
 def test_tidying_does_not_remove_a_snapshot_that_is_being_written() -> None:
-    files, threads = MemoryFiles(), Threads()
+    files, threads = SimulatedFiles(), Threads()
     save(opened(files), header(index=5), entries(7, 2))
     # This snapshot is never committed, as if the process were killed while writing it.
     opened(files).begin(header(index=7), None).write(0, entries(7, 9))
@@ -41,7 +41,7 @@ def test_tidying_does_not_remove_a_snapshot_that_is_being_written() -> None:
 
 @pytest.mark.parametrize("order", ["drop first", "rename first"])
 def test_a_drop_during_a_commit_leaves_all_or_nothing_at_every_moment(order: str) -> None:
-    files, threads = MemoryFiles(), Threads()
+    files, threads = SimulatedFiles(), Threads()
     storage = opened(files, threads)
 
     def check() -> None:
@@ -83,7 +83,7 @@ def test_a_node_that_started_from_snapshots_alone_can_restart_after_a_kill(
 
 @pytest.mark.many_cases
 def test_a_database_named_twice_is_written_once() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     threads = Threads()
     storage = DiskStorage(files, threads)
     node = MemoryNode(MemoryOplog(), storage)
@@ -106,7 +106,7 @@ def test_a_database_named_twice_is_written_once() -> None:
 
 
 def test_tidying_flushes_the_directory_before_it_removes_a_file() -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     storage = opened(files)
     save(storage, header(index=5), entries(7, 5))
     writer = storage.begin(header(index=9), None)

@@ -13,12 +13,12 @@ from nuntwist.base.log_entry import KEY, STAMP, VALUE, VERSION
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import BASE
 from nuntwist.storage.snapshots.stores.manifest import encode, manifest_name
 from nuntwist.testing import MemoryNode, MemoryOplog, memory_storage
 from tests.support.memory_nodes.faulty import ShortOplog
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
 
@@ -57,7 +57,7 @@ def write(node: MemoryNode, *commands: str) -> None:
 
 
 def test_a_node_without_a_log_continues_from_its_snapshots() -> None:
-    storage, files = memory_storage(), MemoryFiles()
+    storage, files = memory_storage(), SimulatedFiles()
     before = used(MemoryOplog(), storage)
     last = before.oplog.last.index
     node = MemoryNode(FileOplog(files, 1), storage)
@@ -82,7 +82,7 @@ def test_a_crash_at_any_step_of_a_start_without_a_log_keeps_the_snapshotted_data
     before = state(used(MemoryOplog(), storage))
     ended = 0
     for stop_at in range(12):
-        files = MemoryFiles()
+        files = SimulatedFiles()
         files.stop_at = stop_at
         try:
             write(MemoryNode(FileOplog(files, 1), storage), "set a 3")
@@ -131,7 +131,7 @@ def test_a_log_that_is_too_short_but_not_empty_stops_the_start() -> None:
 
 @pytest.mark.parametrize("content", [b"", b"7 00000000\n", b"x", b"7"])
 def test_a_damaged_base_file_of_the_log_stops_the_start(content: bytes) -> None:
-    storage, files = memory_storage(), MemoryFiles()
+    storage, files = memory_storage(), SimulatedFiles()
     used(MemoryOplog(), storage)
     write(MemoryNode(FileOplog(files, 1), storage), "set a 3")
     files.restart()

@@ -16,7 +16,6 @@ from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, LogEntry
 from nuntwist.database.ranges import EVERYTHING
 from nuntwist.errors import CorruptData, StorageUnavailable
 from nuntwist.interfaces import ISnapshotWriter, SnapshotHeader
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots import snapshotter
 from nuntwist.storage.snapshots.snapshotter import COMMITTING
@@ -24,6 +23,7 @@ from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode, MemoryOplog
 from nuntwist.testing.conformance.storage import load
 from tests.support.memory_nodes.faulty import Threads
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 LIMITS = Limits(partitions=5, one_partition=20, delta_file=0)
 
@@ -32,7 +32,7 @@ class Recording(DiskStorage):
     """A storage that records its calls, and whose commits the test can fail or delay."""
 
     def __init__(self) -> None:
-        super().__init__(MemoryFiles(), execute)
+        super().__init__(SimulatedFiles(), execute)
         self.begun: list[tuple[int, int, list[int] | None]] = []
         self.wrote: dict[int, set[int]] = {}
         self.failing = False
@@ -163,7 +163,7 @@ def test_a_new_base_replaces_deltas_that_are_large_or_many(
 
 
 def test_a_rarely_written_database_still_gets_a_delta_after_the_log_was_trimmed() -> None:
-    storage, oplog = Recording(), FileOplog(MemoryFiles(), 1, limit=8 << 10)
+    storage, oplog = Recording(), FileOplog(SimulatedFiles(), 1, limit=8 << 10)
     node = MemoryNode(oplog, storage, LIMITS)
     node.admin("create-db d t", "create-db busy t")
     for number in range(100):
@@ -420,7 +420,7 @@ def test_the_snapshot_of_a_database_that_is_dropped_meanwhile_is_discarded(
 
 @pytest.mark.parametrize("command", ["remove k1", "set k1 never", "increment k1"])
 def test_a_snapshot_is_committed_only_after_the_log_is_flushed(command: str) -> None:
-    files, threads, storage = MemoryFiles(), Threads(), Recording()
+    files, threads, storage = SimulatedFiles(), Threads(), Recording()
     oplog = FileOplog(files, 1, threads, durability="disk")
     node = MemoryNode(oplog, storage, LIMITS)
 
@@ -458,7 +458,7 @@ def test_a_snapshot_is_committed_only_after_the_log_is_flushed(command: str) -> 
 @pytest.mark.parametrize("durability", ["os", "interval", "disk"])
 def test_a_delta_has_the_writes_that_still_wait_for_the_disk(durability: str) -> None:
     threads, storage = Threads(), Recording()
-    oplog = FileOplog(MemoryFiles(), 1, threads, durability=durability)
+    oplog = FileOplog(SimulatedFiles(), 1, threads, durability=durability)
     node = MemoryNode(oplog, storage, LIMITS)
     admin = node.admin()
 

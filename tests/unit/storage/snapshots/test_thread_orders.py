@@ -12,10 +12,10 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import KEY, VALUE, VERSION
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.faulty import ShortOplog
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 State = dict[bytes, dict[bytes, tuple[bytes | None, int]]]
 LIMITS = Limits(partitions=3, one_partition=8, deltas=2.0, delta_file=0)
@@ -47,7 +47,7 @@ class World:
     """A node that can be killed and restarted on the files that it leaves."""
 
     def __init__(self) -> None:
-        self.files, self.oplog = MemoryFiles(), ShortOplog()
+        self.files, self.oplog = SimulatedFiles(), ShortOplog()
         self.start()
 
     def start(self) -> None:

@@ -13,14 +13,14 @@ import pytest
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.membership.log_integrity import LogIntegrity
 from nuntwist.cluster.hard_state import NodeIdentity
-from nuntwist.storage.data_directory import MemoryFiles
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 
 class Node:
     """A node whose log ends at log index 10."""
 
     def __init__(self) -> None:
-        self.identity = NodeIdentity(MemoryFiles(), random.Random(1))
+        self.identity = NodeIdentity(SimulatedFiles(), random.Random(1))
         self.log = SimpleNamespace(members=b"{}", durable=10, last=Position(Epoch(4, 2), 10))
         self.integrity = LogIntegrity(self.identity, self.log, self.identity.save)
 

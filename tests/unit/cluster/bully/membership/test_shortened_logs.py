@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from nuntwist.storage.data_directory import MemoryFiles
 from tests.support.memory_nodes.restarts import state
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.members import members_of
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -31,7 +31,7 @@ def whole(nodes: MemorySet, me: int) -> bool:
 def test_a_node_that_lost_entries_catches_up_and_counts_as_complete_again(
     three: MemorySet, log: str
 ) -> None:
-    older = three.disks[3].copy() if log == "shortened" else MemoryFiles()
+    older = three.disks[3].copy() if log == "shortened" else SimulatedFiles()
     three.nodes[1].admin("use-db d t", "set k 2", "set l 3")
     three.run(1.0)
     # A node records the end of its log at the latest when a new epoch starts, so force an election.
@@ -54,7 +54,7 @@ def test_a_node_that_lost_a_committed_write_cannot_elect_a_primary_without_it(
     three: MemorySet, log: str
 ) -> None:
     """Only nodes 1 and 3 have a write. Then node 3 loses the write, and node 1 goes down."""
-    older = three.disks[3].copy() if log == "shortened" else MemoryFiles()
+    older = three.disks[3].copy() if log == "shortened" else SimulatedFiles()
     three.isolate(2)
     three.run(1.5)
     three.nodes[1].admin("use-db d t", "set k 2")
@@ -109,7 +109,7 @@ def test_a_node_that_restarts_with_its_whole_log_is_not_marked_as_incomplete(
 # -- a whole data directory that is restored from an old copy --------------------------------------
 
 
-def put_back(nodes: MemorySet, me: int, older: tuple[MemoryFiles, MemoryFiles]) -> None:
+def put_back(nodes: MemorySet, me: int, older: tuple[SimulatedFiles, SimulatedFiles]) -> None:
     """Restart a killed node from an old copy of its files, which show no sign of the loss."""
     nodes.files[me], nodes.disks[me] = older
     nodes.restart(me)

@@ -13,7 +13,6 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.interfaces import IStorage
-from nuntwist.storage.data_directory import MemoryFiles, Stopped
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
@@ -29,11 +28,12 @@ from nuntwist.testing.conformance.storage import (
 )
 from tests.support.memory_nodes.disk_storage import MANIFEST, held, opened, partitions
 from tests.support.memory_nodes.faulty import FaultyFiles
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 
 class TestDiskStorage(StorageConformance):
     def make(self) -> IStorage:
-        self.files = MemoryFiles()
+        self.files = SimulatedFiles()
         return DiskStorage(self.files, maybeDeferred)
 
     def again(self, storage: IStorage) -> IStorage:
@@ -42,8 +42,8 @@ class TestDiskStorage(StorageConformance):
 
 
 @pytest.fixture
-def files() -> MemoryFiles:
-    return MemoryFiles()
+def files() -> SimulatedFiles:
+    return SimulatedFiles()
 
 
 # -- crashes -------------------------------------------------------------------------------------
@@ -55,7 +55,7 @@ def test_a_crash_at_any_step_leaves_the_old_snapshot_or_the_new_one(power_lost: 
     new = (header(index=9), entries(7, 4, b"new"))
     outcomes = []
     for stop_at in range(20):
-        files = MemoryFiles()
+        files = SimulatedFiles()
         save(opened(files), *old)
         files.stop_at = files.steps + stop_at
         try:
@@ -73,7 +73,7 @@ def test_a_crash_at_any_step_leaves_the_old_snapshot_or_the_new_one(power_lost: 
     assert new in outcomes
 
 
-def test_an_unfinished_first_snapshot_is_not_loaded(files: MemoryFiles) -> None:
+def test_an_unfinished_first_snapshot_is_not_loaded(files: SimulatedFiles) -> None:
     storage = opened(files)
     storage.begin(header(), None).write(0, entries(7, 3))
     (name,) = files.names()
@@ -87,7 +87,7 @@ def test_an_unfinished_first_snapshot_is_not_loaded(files: MemoryFiles) -> None:
     assert files.names() == []
 
 
-def test_tidying_removes_only_the_files_of_unfinished_snapshots(files: MemoryFiles) -> None:
+def test_tidying_removes_only_the_files_of_unfinished_snapshots(files: SimulatedFiles) -> None:
     others = ["database-7.manifest.old", "database-07.manifest", "node.json", "x.part"]
     others += ["database-x-0123456789abcdef-00.part", "database-7-0123456789abcdef-0.part"]
     for name in others:
@@ -98,7 +98,7 @@ def test_tidying_removes_only_the_files_of_unfinished_snapshots(files: MemoryFil
     assert files.names() == sorted(others)
 
 
-def test_a_snapshot_becomes_current_only_when_it_is_durable(files: MemoryFiles) -> None:
+def test_a_snapshot_becomes_current_only_when_it_is_durable(files: SimulatedFiles) -> None:
     waiting: list[tuple[Callable[[], object], Deferred[Any]]] = []
 
     def later(function: Callable[..., object], *arguments: object) -> Deferred[Any]:
@@ -127,7 +127,7 @@ def test_a_snapshot_becomes_current_only_when_it_is_durable(files: MemoryFiles) 
 
 
 @pytest.mark.parametrize("operation", ["open", "write", "sync", "rename"])
-def test_a_snapshot_that_fails_leaves_the_old_one(files: MemoryFiles, operation: str) -> None:
+def test_a_snapshot_that_fails_leaves_the_old_one(files: SimulatedFiles, operation: str) -> None:
     storage = opened(files)
     save(storage, header(index=5), entries(7, 5))
     before = held(files)
@@ -174,7 +174,7 @@ def test_any_single_disk_error_leaves_the_old_snapshot_or_the_new_one(
     assert outcomes.count(True) == {"write": 4, "sync": 3, "open": 2, "rename": 1}.get(operation, 0)
 
 
-class NamesLost(MemoryFiles):
+class NamesLost(SimulatedFiles):
     """Files whose rename takes effect but reports an error, so its durability is unknown."""
 
     broken = False
@@ -195,7 +195,7 @@ def test_both_snapshots_stay_loadable_if_the_rename_of_the_manifest_is_uncertain
         save(storage, header(index=9), entries(7, 1))
     files.broken = False
     # The new manifest is in place, but a power loss could bring the old one back.
-    new, old = MemoryFiles(), MemoryFiles()
+    new, old = SimulatedFiles(), SimulatedFiles()
     new.contents = {name: bytearray(content) for name, content in held(files).items()}
     old.contents = {n: bytearray(c) for n, c in (held(files) | before).items()}
     assert load(opened(new)) == {7: (header(index=9), entries(7, 1))}
@@ -208,11 +208,11 @@ def test_both_snapshots_stay_loadable_if_the_rename_of_the_manifest_is_uncertain
     assert len(files.names()) == 2
 
 
-def test_a_disk_that_fills_up_at_any_byte_leaves_the_old_snapshot(files: MemoryFiles) -> None:
+def test_a_disk_that_fills_up_at_any_byte_leaves_the_old_snapshot(files: SimulatedFiles) -> None:
     storage = opened(files)
     save(storage, header(index=5), entries(7, 2))
     before = held(files)
-    roomy = MemoryFiles()
+    roomy = SimulatedFiles()
     save_or_abort(opened(roomy))
     size = sum(map(len, held(roomy).values()))
     for room in range(size):
@@ -242,7 +242,7 @@ def save_or_abort(storage: DiskStorage) -> None:
     done(writer.commit())
 
 
-def test_a_snapshot_cannot_be_committed_after_a_failed_write(files: MemoryFiles) -> None:
+def test_a_snapshot_cannot_be_committed_after_a_failed_write(files: SimulatedFiles) -> None:
     storage = opened(files)
     writer = storage.begin(header(), None)
     files.room = 10
@@ -258,7 +258,7 @@ def test_a_snapshot_cannot_be_committed_after_a_failed_write(files: MemoryFiles)
 def test_each_file_is_closed_once() -> None:
     closed: list[str] = []
 
-    class Counting(MemoryFiles):
+    class Counting(SimulatedFiles):
         def create(self, name: str) -> Any:
             handle: Any = super().create(name)
             handle.close = lambda: closed.append(name)
@@ -271,7 +271,7 @@ def test_each_file_is_closed_once() -> None:
 
 
 def test_the_files_of_an_aborted_snapshot_are_removed_at_a_later_start(
-    files: MemoryFiles,
+    files: SimulatedFiles,
 ) -> None:
     storage = opened(files)
     writer = storage.begin(header(), None)
@@ -286,7 +286,7 @@ def test_the_files_of_an_aborted_snapshot_are_removed_at_a_later_start(
 
 
 def test_the_files_of_an_abandoned_attempt_are_not_part_of_the_next_snapshot(
-    files: MemoryFiles,
+    files: SimulatedFiles,
 ) -> None:
     storage = opened(files)
     storage.begin(header(index=3), None).write(0, entries(7, 50))
@@ -297,9 +297,9 @@ def test_the_files_of_an_abandoned_attempt_are_not_part_of_the_next_snapshot(
 
 
 def test_a_dropped_snapshot_that_cannot_be_removed_is_removed_at_the_next_start(
-    files: MemoryFiles,
+    files: SimulatedFiles,
 ) -> None:
-    log_files = MemoryFiles()
+    log_files = SimulatedFiles()
     node = MemoryNode(FileOplog(log_files, 1), DiskStorage(files, maybeDeferred))
     admin = node.admin("create-db d t", "snapshot false d")
     prefix = f"database-{node.node.catalogue.by_name[b'd'].number}"
@@ -317,7 +317,7 @@ def test_a_dropped_snapshot_that_cannot_be_removed_is_removed_at_the_next_start(
 
 def test_a_crash_during_a_drop_leaves_the_whole_snapshot_or_nothing() -> None:
     for stop_at in range(6):
-        files = MemoryFiles()
+        files = SimulatedFiles()
         storage = opened(files)
         save_parts(storage, split(2), None, {0: entries(7, 1), 1: entries(7, 1)})
         files.stop_at = files.steps + stop_at
@@ -329,7 +329,7 @@ def test_a_crash_during_a_drop_leaves_the_whole_snapshot_or_nothing() -> None:
         assert len(files.names()) == (3 if found else 0)
 
 
-def test_snapshots_that_cannot_be_read_stop_the_start(files: MemoryFiles) -> None:
+def test_snapshots_that_cannot_be_read_stop_the_start(files: SimulatedFiles) -> None:
     storage = opened(files)
     save(storage, header(), entries(7, 1))
     files.failing["open"] = errno.EIO
@@ -339,7 +339,7 @@ def test_snapshots_that_cannot_be_read_stop_the_start(files: MemoryFiles) -> Non
         opened(files)
 
 
-def test_equal_timestamps_share_one_object_after_loading(files: MemoryFiles) -> None:
+def test_equal_timestamps_share_one_object_after_loading(files: SimulatedFiles) -> None:
     ops = [(*op[:3], 1 << 57, *op[4:]) for op in entries(7, 4)]
     save_parts(opened(files), split(2), None, {0: ops[:2], 1: ops[2:]})
     _, loaded = load(opened(files))[7]
@@ -347,7 +347,7 @@ def test_equal_timestamps_share_one_object_after_loading(files: MemoryFiles) -> 
     assert len({id(op[3]) for op in loaded}) == 1
 
 
-def test_only_changed_partitions_are_rewritten(files: MemoryFiles) -> None:
+def test_only_changed_partitions_are_rewritten(files: SimulatedFiles) -> None:
     storage = opened(files)
     save_parts(storage, split(3), None, {n: entries(7, 50) for n in range(3)})
     before = held(files)

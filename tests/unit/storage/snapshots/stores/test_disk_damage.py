@@ -18,23 +18,23 @@ from twisted.internet.defer import maybeDeferred
 from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import Snapshot, decode, encode
 from nuntwist.testing.conformance.storage import entries, entry, header, load, save
 from tests.support.cases import bits
 from tests.support.memory_nodes.disk_storage import MANIFEST, held, opened, partitions
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 
 @pytest.fixture
-def files() -> MemoryFiles:
+def files() -> SimulatedFiles:
     """Return files that hold a snapshot of database 7."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     save(opened(files), header(), entries(7, 2), entries(7, 3)[2:])
     return files
 
 
-def damaged(files: MemoryFiles, content: bytes, name: str) -> CorruptData:
+def damaged(files: SimulatedFiles, content: bytes, name: str) -> CorruptData:
     """Replace one file, check that loading fails and changes nothing, and return the error."""
     files.contents[name] = bytearray(content)
     before = held(files)
@@ -46,7 +46,7 @@ def damaged(files: MemoryFiles, content: bytes, name: str) -> CorruptData:
 
 
 @pytest.mark.many_cases
-def test_every_flipped_bit_and_every_truncation_is_detected(files: MemoryFiles) -> None:
+def test_every_flipped_bit_and_every_truncation_is_detected(files: SimulatedFiles) -> None:
     for name, data in held(files).items():
         # Every fifth byte of a partition is enough, because the archive tests cover them all.
         for at in range(0, len(data), 1 if name == MANIFEST else 5):
@@ -60,7 +60,7 @@ def test_every_flipped_bit_and_every_truncation_is_detected(files: MemoryFiles) 
 
 
 def test_a_partition_that_is_missing_or_from_another_snapshot_is_detected(
-    files: MemoryFiles,
+    files: SimulatedFiles,
 ) -> None:
     (name,) = partitions(files)
     first = bytes(files.contents.pop(name))
@@ -104,7 +104,7 @@ PART = {"name": "database-7-0123456789abcdef-00.part", "checksum": 1}
     ],
 )
 def test_an_invalid_manifest_is_refused_with_the_reason(
-    files: MemoryFiles, content: bytes, reason: str
+    files: SimulatedFiles, content: bytes, reason: str
 ) -> None:
     assert reason in damaged(files, content, MANIFEST).reason
 
@@ -125,7 +125,7 @@ def test_the_bytes_of_a_snapshot_match_the_documented_format(
 ) -> None:
     # Pin the version: the header names the release, and the last checksum covers the header.
     monkeypatch.setattr("nuntwist.storage.snapshots.stores.disk.__version__", "0.1.0")
-    files = MemoryFiles()
+    files = SimulatedFiles()
     storage = DiskStorage(files, maybeDeferred, rng=random.Random(1))
     head = SnapshotHeader(7, b"shop", b"newer", 0x1122, Epoch(3, 0xABC), 1, 9, ((8, b"e"),))
     ops: list[LogEntry] = [
@@ -171,7 +171,7 @@ def test_the_bytes_of_a_snapshot_match_the_documented_format(
 def test_random_entries_survive_a_round_trip_through_a_snapshot(
     number: int, name: bytes, pairs: list[tuple[bytes, bytes]], piece: int
 ) -> None:
-    storage = opened(MemoryFiles())
+    storage = opened(SimulatedFiles())
     ops = [entry(number, key, value, index=index) for index, (key, value) in enumerate(pairs)]
     save(
         storage,

@@ -25,7 +25,7 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 
 from nuntwist.cli import main
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
-from nuntwist.storage.data_directory import DiskFiles, MemoryFiles, Stopped
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.snapshots.checks import VERIFIED, VERIFY_SECONDS
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.manifest import KNOWN, decode
@@ -47,6 +47,7 @@ from nuntwist.testing.conformance.storage import (
     split,
 )
 from tests.support.memory_nodes.restarts import snapshot
+from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 BUCKET = "snapshots"
 NUMBERS = count(1)
@@ -121,7 +122,7 @@ class Place:
         self.objects = Prefix(client, BUCKET, self.name, retries=1)
         self.client = client
 
-    def opened(self, files: MemoryFiles, is_new: bool = False, **other: Prefix) -> DiskStorage:
+    def opened(self, files: SimulatedFiles, is_new: bool = False, **other: Prefix) -> DiskStorage:
         """Open the storage of a node that has this data directory and uses the prefix."""
         prefixes: Any = {"source": self.objects, "target": self.objects, **other}
         storage = DiskStorage(
@@ -132,7 +133,7 @@ class Place:
 
     def in_bucket(self) -> Found:
         """Return the snapshots that a new node would load from the bucket."""
-        return load(self.opened(MemoryFiles(), True, target=None))  # type: ignore[arg-type]
+        return load(self.opened(SimulatedFiles(), True, target=None))  # type: ignore[arg-type]
 
     def put(self, name: str, data: bytes) -> None:
         self.client.put_object(Bucket=BUCKET, Key=f"{self.name}/{name}", Body=data)
@@ -163,7 +164,7 @@ def take_round(storage: DiskStorage, index: int, changed: list[int] | None = Non
 
 def test_only_changed_partitions_are_uploaded(place: Place, requests: Requests) -> None:
     """The request counts are the ones that docs/operations/s3.md states."""
-    storage = place.opened(MemoryFiles())
+    storage = place.opened(SimulatedFiles())
     assert requests.counts == {"GetObject": 2, "ListObjectsV2": 1}
     for changed, counts in (
         (None, {"PutObject": 4}),
@@ -178,8 +179,8 @@ def test_only_changed_partitions_are_uploaded(place: Place, requests: Requests) 
 
 
 def test_a_node_that_has_lost_its_directory_continues_from_the_bucket(place: Place) -> None:
-    held = take_round(place.opened(MemoryFiles()), 5)
-    files = MemoryFiles()
+    held = take_round(place.opened(SimulatedFiles()), 5)
+    files = SimulatedFiles()
     storage = place.opened(files, True)
     assert load(storage) == held
     held = take_round(storage, 6, [0])
@@ -194,7 +195,7 @@ def test_a_node_that_has_lost_its_directory_continues_from_the_bucket(place: Pla
 
 def test_a_node_uploads_existing_snapshots_that_the_bucket_lacks(place: Place) -> None:
     """This happens when S3 is newly configured, or when the process died before an upload."""
-    files, log = MemoryFiles(), MemoryOplog()
+    files, log = SimulatedFiles(), MemoryOplog()
     node = MemoryNode(log, DiskStorage(files, maybeDeferred))
     node.admin("create-db d t", "use-db d t", "set k v", "snapshot false $admin")
     storage = place.opened(files)
@@ -208,18 +209,18 @@ def test_a_node_uploads_existing_snapshots_that_the_bucket_lacks(place: Place) -
 def test_lost_snapshot_files_are_downloaded_from_the_bucket(place: Place) -> None:
     """The node downloads them only if this data directory uploaded them, because its local log must
     continue from those snapshots."""
-    files = MemoryFiles()
+    files = SimulatedFiles()
     held = take_round(place.opened(files), 5)
     for name in files.names():
         if name.startswith("database-"):
             files.remove(name)
     assert load(place.opened(files)) == held
-    assert load(place.opened(MemoryFiles(), target=None)) == {}  # type: ignore[arg-type]
+    assert load(place.opened(SimulatedFiles(), target=None)) == {}  # type: ignore[arg-type]
 
 
 def test_a_node_can_start_from_one_prefix_and_write_to_another(place: Place, client: Any) -> None:
-    held = take_round(place.opened(MemoryFiles()), 5)
-    new, files = Place(client), MemoryFiles()
+    held = take_round(place.opened(SimulatedFiles()), 5)
+    new, files = Place(client), SimulatedFiles()
     storage = new.opened(files, True, source=place.objects)
     assert load(storage) == held
     take_round(storage, 6)
@@ -232,7 +233,7 @@ def test_a_node_can_start_from_one_prefix_and_write_to_another(place: Place, cli
 
 @pytest.mark.parametrize("what", ["PUT part", "PUT manifest"])
 def test_a_failed_upload_leaves_the_old_copy(place: Place, requests: Requests, what: str) -> None:
-    storage = place.opened(MemoryFiles())
+    storage = place.opened(SimulatedFiles())
     old = take_round(storage, 5)
     requests.refused[what] = 20
     with pytest.raises(StorageUnavailable) as caught:
@@ -253,7 +254,7 @@ def test_a_failed_upload_leaves_the_old_copy(place: Place, requests: Requests, w
 def test_the_next_round_succeeds_after_the_response_to_an_upload_was_lost(
     place: Place, requests: Requests, restarted: bool
 ) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     storage = place.opened(files)
     for index in (5, 7):
         requests.lost["PUT manifest"] = 2
@@ -270,7 +271,7 @@ def test_the_next_round_succeeds_after_the_response_to_an_upload_was_lost(
 @pytest.mark.many_cases
 def test_a_crash_at_any_step_leaves_the_old_copy_or_the_new_one_in_the_bucket(place: Place) -> None:
     found = set()
-    files = MemoryFiles()
+    files = SimulatedFiles()
     take_round(place.opened(files), 1)
     for index in range(2, 60, 2):
         files.stop_at = files.steps + index
@@ -293,7 +294,7 @@ def test_a_crash_at_any_step_leaves_the_old_copy_or_the_new_one_in_the_bucket(pl
 def test_the_next_round_deletes_leftover_objects_but_not_foreign_ones(
     place: Place, requests: Requests
 ) -> None:
-    storage = place.opened(MemoryFiles())
+    storage = place.opened(SimulatedFiles())
     take_round(storage, 5)
     requests.refused["POST delete"] = 2
     take_round(storage, 6)
@@ -312,7 +313,7 @@ def test_a_drop_during_an_upload_fails_that_upload_and_the_next_one_succeeds(pla
         waiting.append(partial(function, *arguments))
         return succeed(None)
 
-    storage = place.opened(MemoryFiles())
+    storage = place.opened(SimulatedFiles())
     take_round(storage, 5)
     save_parts(storage, split(2, index=6), None, {0: entries(7, 1)})
     storage.in_thread, in_thread = later, storage.in_thread
@@ -326,7 +327,7 @@ def test_a_drop_during_an_upload_fails_that_upload_and_the_next_one_succeeds(pla
 
 
 def test_the_log_can_be_trimmed_while_s3_is_unreachable(place: Place, requests: Requests) -> None:
-    node = MemoryNode(MemoryOplog(), place.opened(MemoryFiles()))
+    node = MemoryNode(MemoryOplog(), place.opened(SimulatedFiles()))
     node.admin("create-db d t", "use-db d t", "set k v")
     requests.refused["PUT part"] = 20
     assert "there is no connection" in node.admin().ask("snapshot false $admin")
@@ -344,8 +345,8 @@ FOREIGN = "not those of this data directory: another node writes there, or the d
 
 
 def test_the_second_node_that_writes_to_a_prefix_is_refused(place: Place) -> None:
-    files = MemoryFiles()
-    mine = MemoryFiles()
+    files = SimulatedFiles()
+    mine = SimulatedFiles()
     ours, theirs = place.opened(mine), place.opened(files)
     held = take_round(ours, 5)
     with pytest.raises(StorageUnavailable, match="cannot be written: it was changed meanwhile"):
@@ -362,7 +363,7 @@ def test_the_second_node_that_writes_to_a_prefix_is_refused(place: Place) -> Non
 
 
 def test_an_old_copy_of_a_data_directory_is_refused(place: Place) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     take_round(place.opened(files), 5)
     old = files.copy()
     take_round(place.opened(files), 6)
@@ -371,7 +372,7 @@ def test_an_old_copy_of_a_data_directory_is_refused(place: Place) -> None:
 
 
 def test_a_deleted_manifest_fails_one_round_and_the_next_uploads_everything(place: Place) -> None:
-    storage = place.opened(MemoryFiles())
+    storage = place.opened(SimulatedFiles())
     take_round(storage, 5)
     for name in place.names():
         place.client.delete_object(Bucket=BUCKET, Key=f"{place.name}/{name}")
@@ -387,7 +388,7 @@ def test_a_deleted_manifest_fails_one_round_and_the_next_uploads_everything(plac
 def test_a_damaged_object_is_named_in_the_error_and_no_snapshot_is_installed(
     place: Place, damage: str
 ) -> None:
-    take_round(place.opened(MemoryFiles()), 5)
+    take_round(place.opened(SimulatedFiles()), 5)
     found = place.objects.get(MANIFEST)
     assert found is not None
     first, second = (part.name for part in decode(found[0], "")[1].parts if part)
@@ -402,7 +403,7 @@ def test_a_damaged_object_is_named_in_the_error_and_no_snapshot_is_installed(
         assert other is not None
         flipped = data[0][:90] + bytes((data[0][90] ^ 1,)) + data[0][91:]
         place.put(first, {"flip": flipped, "cut": data[0][:-1], "swap": other[0]}[damage])
-    files = MemoryFiles()
+    files = SimulatedFiles()
     with pytest.raises(CorruptData) as caught:
         place.opened(files, True)
     assert caught.value.path == f"s3://{BUCKET}/{place.name}/{first}"
@@ -416,11 +417,11 @@ def test_a_damaged_object_is_named_in_the_error_and_no_snapshot_is_installed(
 def test_an_unreachable_server_stops_the_start_with_one_sentence(
     place: Place, requests: Requests
 ) -> None:
-    take_round(place.opened(MemoryFiles()), 5)
+    take_round(place.opened(SimulatedFiles()), 5)
     for what in ("GET manifest", "GET part", "GET list"):
         requests.refused = {what: 20}
         with pytest.raises(StartError) as caught:
-            place.opened(MemoryFiles(), True)
+            place.opened(SimulatedFiles(), True)
         sentence = str(caught.value)
         assert sentence.startswith(f"s3://{BUCKET}/{place.name}")
         assert sentence.endswith(" cannot be read: there is no connection to the server.")
@@ -485,7 +486,7 @@ def test_an_invalid_endpoint_url_stops_the_start() -> None:
 # -- lost and damaged objects ----------------------------------------------------------------------
 
 
-def uploaded(place: Place, files: MemoryFiles, log: MemoryOplog) -> tuple[MemoryNode, str]:
+def uploaded(place: Place, files: SimulatedFiles, log: MemoryOplog) -> tuple[MemoryNode, str]:
     """Return a node with two databases in the bucket, and the object name of the full snapshot of
     ``d``."""
     node = MemoryNode(log, place.opened(files))
@@ -496,7 +497,7 @@ def uploaded(place: Place, files: MemoryFiles, log: MemoryOplog) -> tuple[Memory
 
 @pytest.mark.parametrize("fault", ["base", "manifest", "all", "damaged manifest", "while stopped"])
 def test_a_round_without_changes_replaces_lost_objects(place: Place, fault: str) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     log = MemoryOplog()
     node, base = uploaded(place, files, log)
     before = place.in_bucket()[1][1]
@@ -513,7 +514,7 @@ def test_a_round_without_changes_replaces_lost_objects(place: Place, fault: str)
 
 
 def test_a_node_that_restarts_often_still_verifies_its_bucket_daily(place: Place) -> None:
-    files = MemoryFiles()
+    files = SimulatedFiles()
     log = MemoryOplog()
     _, base = uploaded(place, files, log)
     before = place.in_bucket()[1][1]
@@ -537,7 +538,7 @@ def test_a_node_that_restarts_often_still_verifies_its_bucket_daily(place: Place
 def test_a_new_node_can_set_aside_a_database_of_a_damaged_bucket(
     place: Place, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    _, base = uploaded(place, MemoryFiles(), MemoryOplog())
+    _, base = uploaded(place, SimulatedFiles(), MemoryOplog())
     place.objects.remove([base])
     monkeypatch.setenv("NUN_STORAGE_STRATEGY", "s3")
     monkeypatch.setenv("NUN_S3_API_URL", place.client.meta.endpoint_url)
