@@ -152,9 +152,3 @@ def checksum_steps(catalogue: Catalogue, index: int) -> Iterator[int]:
         for _, view in views:
             view.close()
     yield total
-
-
-def checksum(catalogue: Catalogue, index: int) -> int:
-    """The checksum of a state, computed at once."""
-    *_, total = checksum_steps(catalogue, index)
-    return total

@@ -109,7 +109,7 @@ class ClientConnection:
 
     def _open_session(
         self, pipeline: Pipeline, encoding: ClassicEncoding, peer: str, *, may_be_admin: bool
-    ) -> Session:
+    ) -> None:
         session = self.session = Session(
             self, encoding, SessionIdentity(peer, may_be_admin=may_be_admin)
         )
@@ -122,7 +122,6 @@ class ClientConnection:
         pipeline.scheduler.meter(session)
         pipeline.connections.connect(session)
         self.transport.registerProducer(self, True)
-        return session
 
     def _speak_json(self, wrap: Callable[[bytes], bytes]) -> None:
         """Switch the new session to the JSON dialect.

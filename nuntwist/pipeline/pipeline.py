@@ -102,9 +102,7 @@ class Pipeline:
             notify=batches.notify,
             clock=clock,
         )
-        self.state = StateMachine(
-            catalogue, journal, scheduler, batches, changes, watches, self.connections
-        )
+        self.state = StateMachine(catalogue, journal, scheduler, batches, changes, self.connections)
         self.idempotency = IdempotencyTable(
             self.state, catalogue, journal, counters, clock, limits.rate_buckets
         )

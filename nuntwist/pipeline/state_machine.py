@@ -41,7 +41,6 @@ from nuntwist.database.versions import version_of
 from nuntwist.errors import CommandError
 from nuntwist.pipeline.batches import Batches
 from nuntwist.sessions.lifecycle import Connections
-from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
 
 
@@ -76,7 +75,6 @@ class StateMachine:
     _scheduler: Scheduler
     _batches: Batches
     _changes: ChangeSender
-    _subscriptions: Subscriptions
     _connections: Connections
     feed: Feed = field(default_factory=Feed)
 

@@ -34,12 +34,12 @@ from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, VALUE, Epoch, LogEnt
 from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.database.database import SERVER_PREFIXES
 from nuntwist.database.ranges import EVERYTHING
-from nuntwist.database.view import checksum
 from nuntwist.storage.oplog.record import split
 from tests.simulation.acknowledged_writes import AcknowledgedWrites, Violation
 from tests.simulation.count_checks import CountChecks
 from tests.simulation.node import SimulatedNode
 from tests.simulation.states import States
+from tests.support.memory_nodes.checksums import checksum
 
 _INDEX: Final = itemgetter(0)
 _PIECE: Final = 1 << 20

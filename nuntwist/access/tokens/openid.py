@@ -164,9 +164,7 @@ def token_of(text: bytes, providers: Sequence[Provider]) -> Token | None:
     return None
 
 
-def verify(
-    token: Token, keys: Sequence[Key], now: float, cache: SignatureCache | None = None
-) -> SignedIn | None:
+def verify(token: Token, keys: Sequence[Key], now: float, cache: SignatureCache) -> SignedIn | None:
     """Check the signature and the claims of a token.
 
     :param keys: the result of :meth:`ProviderKeys.keys_for`.

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from twisted.logger import Logger
-
 from nuntwist.base.log_entry import INDEX, START, Position
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.replica import Replica
@@ -36,7 +34,6 @@ POLL_SECONDS: Final = 0.5
 HOLE_READS: Final = 3
 """The number of reads that must fail to find an entry before it is considered lost. One read is not
 enough, because a lagging NATS or PostgreSQL replica may have served it."""
-_logger = Logger()
 
 
 class Follower:

@@ -16,7 +16,7 @@ from nuntwist.settings import Settings
 __all__ = ["FileStore", "FolderStore", "MemoryStore", "MissingObject", "NoRoom", "open_store"]
 
 
-def open_store(location: str, settings: Settings | None = None) -> FileStore:
+def open_store(location: str, settings: Settings) -> FileStore:
     """Return the store in a folder or at ``s3://BUCKET/PREFIX``, without accessing it yet.
 
     :param settings: has the address and the credentials of S3.
@@ -28,7 +28,6 @@ def open_store(location: str, settings: Settings | None = None) -> FileStore:
     from nuntwist.files.stores.s3 import S3Store
     from nuntwist.storage.snapshots.stores.s3 import connect
 
-    settings = settings or Settings()
     bucket, _, prefix = location.removeprefix("s3://").partition("/")
     client = connect(
         settings.s3_api_url, settings.s3_key_id, settings.s3_secret_key, retries=settings.s3_retry

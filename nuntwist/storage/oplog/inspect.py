@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from nuntwist.base.log_entry import DATABASE, INDEX, STAMP, Epoch, LogEntry, stamp_milliseconds
+from nuntwist.base.log_entry import INDEX, STAMP, Epoch, LogEntry, stamp_milliseconds
 from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.record import HEAD_SIZE, RecordHeader, decode
@@ -106,13 +106,10 @@ def segment_reports(files: Files) -> Iterator[SegmentReport]:
         before = None if report.damage else report
 
 
-def read_entries(
-    files: Files, start: int = 1, database: int | None = None, name: str = ""
-) -> Iterator[Logged | Segment]:
+def read_entries(files: Files, start: int = 1, name: str = "") -> Iterator[Logged | Segment]:
     """Yield log entries in order.
 
     :param start: the log index of the first entry.
-    :param database: yield only the entries of the database with this id; None for all.
     :param name: a file of truncated entries (see ``FileOplog.cut``) to read instead of the log.
     :return: the entries. If the log ends with an incomplete record (a torn tail), the last item is
         the segment that contains it.
@@ -124,7 +121,7 @@ def read_entries(
             yield found
             continue
         for entry in found.entries:
-            if entry[INDEX] >= start and database in (None, entry[DATABASE]):
+            if entry[INDEX] >= start:
                 yield Logged(found.head.epoch, found.head.node, entry)
 
 

@@ -16,6 +16,7 @@ from nuntwist.database.database import RULES_KEY
 from nuntwist.errors import ConfigError, StartError
 from nuntwist.files.stores import FileStore, open_store
 from nuntwist.server.replicas import BullyReplicas, World
+from nuntwist.settings import Settings
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.testing import MemoryNode
 from tests.support.conformance.file_stores import ID, FileStoreTests
@@ -26,7 +27,7 @@ RULES = "[keys.a]\nfile = {}"
 
 @pytest.fixture
 def store(tmp_path: Path) -> FileStore:
-    return open_store(str(tmp_path / "new" / "files"))
+    return open_store(str(tmp_path / "new" / "files"), Settings())
 
 
 class TestFolder(FileStoreTests):

@@ -80,8 +80,8 @@ def repaired(files: SimulatedFiles) -> RepairPlan:
     return todo
 
 
-def ops_of(files: SimulatedFiles, start: int = 1, database: int | None = None) -> list[LogEntry]:
-    return [one.entry for one in read_entries(files, start, database) if isinstance(one, Logged)]
+def ops_of(files: SimulatedFiles, start: int = 1) -> list[LogEntry]:
+    return [one.entry for one in read_entries(files, start) if isinstance(one, Logged)]
 
 
 # -- inspecting ------------------------------------------------------------------------------------
@@ -146,14 +146,6 @@ def test_entries_can_be_read_from_any_log_index() -> None:
         assert ops_of(files, start) == run(1, 9)[start - 1 :], start
     first = next(read_entries(files))
     assert first == Logged(EPOCH, ORIGIN, op(1, b"key-1", b"x"))
-
-
-def test_entries_can_be_filtered_by_database() -> None:
-    other: LogEntry = (b"v", 0, 2, 1002, 1, 9, b"k")
-    files = log_of(segment([op(1), other, op(3)], [op(4)]))
-    assert ops_of(files, 1, 9) == [other]
-    assert ops_of(files, 2, 7) == [op(3), op(4)]
-    assert ops_of(files, 1, 0) == []
 
 
 def test_the_entries_before_a_damaged_record_are_returned() -> None:

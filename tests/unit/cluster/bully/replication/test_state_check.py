@@ -13,9 +13,10 @@ from twisted.logger import LogLevel, capturedLogs, formatEvent
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.cluster.bully.replication.state_check import StateCheck, StateChecksum
 from nuntwist.database.database import MASK
-from nuntwist.database.view import checksum, checksum_steps
+from nuntwist.database.view import checksum_steps
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_nodes.backups import archive_of, backup, restore
+from tests.support.memory_nodes.checksums import checksum
 from tests.support.memory_sets.lone_voter import LoneVoter
 from tests.support.memory_sets.memory_set import MemorySet
 
