@@ -395,11 +395,8 @@ class Logins:
                 return refuse(session, database, token, cause)
             if rules is not None and claims.permissions is None:
                 user = user_ids.user_id(SIGNED_USER, claims.subject.decode())
-                # The user's roles are sent with every write that is forwarded to the primary, so
-                # drop the roles that the rules do not use.
-                roles = [role for role in claims.roles if role.encode() in rules.roles]
                 self.visitors.admit_signed_in(
-                    session, database, rules, user, roles, claims.expires, claims.payload
+                    session, database, rules, user, claims.roles, claims.expires, claims.payload
                 )
                 return None
             if claims.permissions is None and database.has_had_visitors:
@@ -438,9 +435,8 @@ class Logins:
                 cause = partial(causes.of_provider_token, token, keys)
                 return refuse(session, database, text, cause)
             user = user_ids.user_id(token.source, found.subject)
-            roles = [role for role in found.roles if role.encode() in rules.roles]
             self.visitors.admit_signed_in(
-                session, database, rules, user, roles, found.expires, found.payload
+                session, database, rules, user, found.roles, found.expires, found.payload
             )
             return None
 

@@ -126,7 +126,9 @@ class Visitors:
             raise CommandError(NO_USE_DB)
         if user is None:
             raise CommandError(NO_SUBJECT)
-        names = tuple(sorted({role.encode() for role in roles}))
+        # The user's roles are sent with every write that is forwarded to the primary, so drop the
+        # roles that the rules do not use.
+        names = tuple(sorted({role.encode() for role in roles if role.encode() in rules.roles}))
         principal = Principal(
             user,
             expires=expires,
