@@ -47,7 +47,6 @@ from nuntwist.protocol.classic.fixed_texts import (
     NO_SUCH_RESTORE,
     OUTCOME_UNKNOWN,
     RESTORE_NOT_FORWARDED,
-    UNKNOWN_RESTORE_MODE,
 )
 from nuntwist.storage.backups.credentials import LeftOut
 from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
@@ -286,12 +285,6 @@ def _begin(node: RemoteNode, mode: str, names: Sequence[str]) -> Iterator[tuple[
         # Up to release 2.2.0 only the primary accepts a restore. A load balancer may pick it next.
         if not begins_with(response, *RESTORE_NOT_FORWARDED):
             break
-    # Release 1.4.0 lacks the modes that keep the rules.
-    if mode.endswith("-keep-rules") and begins_with(response, UNKNOWN_RESTORE_MODE):
-        raise CliError(
-            f"{node.host} runs an older release, which cannot keep the current rules in a restore."
-            " Nothing was changed. Upgrade the node, or add --with-rules to replace them."
-        )
     raise node.refusal(response)
 
 

@@ -151,8 +151,7 @@ class Requests:
     :ivar message_limit: the node's maximum message size in bytes; None before the first login.
     :ivar marks_backlog: whether writes that were queued while offline are sent with the parameter
         ``backlog``.
-    :ivar retry_token: the token of the present login, with the log index of the latest position;
-        empty on a node of release 1.4.0.
+    :ivar retry_token: the token of the present login, with the log index of the latest position.
     :ivar is_paused: whether the writes wait for a rate limit.
     """
 
@@ -297,7 +296,7 @@ class Requests:
         answered = next(iter(self._numbers), once) - 1
         again = request.sent_at is not None
         params = {**request.params, "once": once, "answered": answered, "again": again}
-        if again and request.retry_token and self.retry_token:
+        if again and request.retry_token:
             params["retry_token"] = request.retry_token
         if is_late:
             params["age_ms"] = round(age * 1000)

@@ -26,8 +26,6 @@ CHUNK_RECORDS: Final = 250
 many records."""
 FULL_CHUNKS: Final = 400
 """How many chunks are kept besides the newest. They hold at least 100,000 records."""
-CHUNK_VERSION: Final = 1
-"""The version of a chunk's key. Release 1.3.0 stores no horizons, and writes the version 0."""
 _RECORD_BYTES: Final = 22
 _HORIZON: Final = b"horizon index "
 _HORIZON_TIME: Final = b"horizon "

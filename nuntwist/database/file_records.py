@@ -18,8 +18,8 @@ FILE_FIELD: Final = "file"
 """The field of a value that describes its file."""
 FILE_ID: Final = re.compile(r"[0-9a-f]{32}")
 CHECKSUM_PENDING: Final = "pending"
-"""In the record of a ticket, this asks for a receipt with a checksum. A primary of release 1.4.0
-does not ask, and would refuse such a receipt."""
+"""In the record of a ticket, this asks for a receipt with a checksum. The record of a restored
+file keeps the checksum of its backup instead."""
 MIN_CHARGE: Final = 64 << 10
 """A file counts as at least this many bytes towards the quota of an address. This bounds the number
 of records that one address can cause."""
@@ -27,7 +27,7 @@ PERIOD_MS: Final = 1_800_000
 """The uploads of an address are summed by periods of this length, so that no scan of the records is
 needed to find when its quota has room again."""
 CANCELLED: Final = 1
-"""The ``expires`` of a cancelled upload, which release 1.4.0 treats as an expired one."""
+"""The ``expires`` of a cancelled upload: a time that has always passed."""
 MAX_NAME: Final = 255
 """A file's name is shortened to this many bytes."""
 _MAX_EXTENSION: Final = 16

@@ -47,7 +47,7 @@ SMALL_SHARE: Final = 0.025
 """The share of the memory limit for the records of forgotten sessions, and for the responses of one
 visitor. All responses shrink to it when only the memory for trusted clients is left."""
 SESSION_VERSION: Final = 1
-"""The version of a session's key. Release 1.4.0 writes the version 0."""
+"""The version of a session's key. In the data of release 1.4.0 it is 0."""
 _FULL_TABLE_OF_1_4: Final = 100_000
 _FULL_VISITOR_OF_1_4: Final = 16
 
@@ -107,12 +107,10 @@ class SessionEviction:
             else:
                 next_numbers[key] = decode_responses(database.value(key) or b"").next_number
         chunk_key, chunk = database.expired_sessions.chunk_with(next_numbers, horizons)
-        self._state.set_coalesced(database, chunk_key, chunk, expired_sessions.CHUNK_VERSION)
+        self._state.set_coalesced(database, chunk_key, chunk)
         for key in keys:
             self._state.change(database, REMOVE, key)
             self._unlogged.pop((database.number, key), None)
-        if horizons:
-            self._mark_for_1_4(database)
         self._limit_records(database)
 
     def _visitor_limit(self) -> int:
@@ -153,12 +151,6 @@ class SessionEviction:
 
     def _drop_oldest_chunk(self, database: StoredDatabase) -> None:
         self._state.change(database, REMOVE, database.expired_sessions.oldest_key)
-        self._mark_for_1_4(database)
-
-    def _mark_for_1_4(self, database: StoredDatabase) -> None:
-        """Keep a later primary of release 1.4.0, which reads no horizons, from running a retry
-        twice. That release distrusts all retries from before the last write of ``RESTORED``."""
-        self._state.set_coalesced(database, RESTORED, b"%d" % restore_index(database))
 
 
 def horizon(database: StoredDatabase, key: bytes) -> int:
@@ -180,12 +172,13 @@ def restore_index(database: StoredDatabase) -> int:
     marker = database.find(RESTORED)
     if marker is None or (value := marker[VALUE]) is None:
         return 0
+    # Releases 2.0.0 to 2.2.0 rewrite the key at evictions, with that log index as its value.
     return int(value) if value else marker[INDEX]
 
 
 def _evicted_by_1_4(database: StoredDatabase, user: bytes) -> int:
-    """Return the horizon of a visitor, or of the database, for a table that a primary of release
-    1.4.0 has filled. That release evicts sessions without a record."""
+    """Return the horizon of a visitor, or of the database, for a full table in the data of release
+    1.4.0. That release evicted sessions without a record."""
     keys = database.visitor_sessions.get(user, ()) if user else database.sessions
     if len(keys) < (_FULL_VISITOR_OF_1_4 if user else _FULL_TABLE_OF_1_4):
         return 0

@@ -79,7 +79,7 @@ export class Connection {
   /** The response to the last login that has confirmed `user`. @type {any} */
   login;
   /** The retry token for a write that is first sent now: that of the login, with the log index of
-   * the latest position. A node of version 1.4 issues none. @type {string | undefined} */
+   * the latest position. @type {string | undefined} */
   retryToken;
   /** @type {WebSocket | undefined} */
   socket;

@@ -424,8 +424,7 @@ export class Requests {
     const backlog = (isBacklog && this.#connection.login.rights === "rules") || undefined;
     const age = sent ? Math.round(Date.now() - sent) : 0;
     const isLate = age > REPEAT_MS;
-    // A node of version 1.4 issues no retry tokens, and refuses the parameter.
-    const retry_token = sent && this.#connection.retryToken && retryToken;
+    const retry_token = sent && retryToken;
     const age_ms = isLate ? age : undefined;
     return { once, answered, again: !!sent, retry_token, age_ms, session, backlog };
   }

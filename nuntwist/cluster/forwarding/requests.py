@@ -37,7 +37,7 @@ class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):
     :ivar owner: the id under which the session owns its ephemeral keys.
     :ivar address: the IP address of the visitor who writes, or on whose behalf a job writes. The
         ``growth`` limit of the access rules is counted per address.
-    :ivar login_index: the log index at the client's login; None from a node of release 1.4.0.
+    :ivar login_index: the log index at the client's last JSON login; None without one.
     """
 
     database: int | None
@@ -61,7 +61,7 @@ class _SentCall(Struct, array_like=True, omit_defaults=True, gc=False):
     name: str = ""
     words: tuple[bytes | int, ...] = ()
     as_admin: bool = False
-    late_numbering: Numbering | None = None  # Release 1.4.0 sends a late retry in this field.
+    late_numbering: Numbering | None = None  # Unused, but release 2.2.0 reads this position.
 
 
 _decode_call = msgpack.Decoder(_SentCall).decode
@@ -90,7 +90,7 @@ def decode_call(data: bytes) -> Call | None:
         None,
         sent.words,
         None,
-        sent.late_numbering or sent.numbering,
+        sent.numbering,
         sent.error,
         sent.as_admin,
     )

@@ -21,7 +21,6 @@ from nuntwist.errors import CommandError, StorageUnavailable, shorten, storage_u
 from nuntwist.operations.common import all_named, names_in
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Written
-from nuntwist.protocol.classic.fixed_texts import UNKNOWN_RESTORE_MODE
 from nuntwist.sessions.session import Session
 from nuntwist.storage.backups.backup import Backup
 from nuntwist.storage.backups.credentials import LeftOut
@@ -87,7 +86,7 @@ class Archives(NodePart):
         """Begin a restore, and return its id."""
         if mode not in MODES:
             known = b", ".join(MODES)
-            raise CommandError(UNKNOWN_RESTORE_MODE + b"%b: %b" % (known, shorten(mode)))
+            raise CommandError(b"restore-begin takes %b: %b" % (known, shorten(mode)))
         self.restores.check_room()
         number = self.restores.add(self.begin_restore(mode, names_in(names)))
         return Written(None, (str(number),))

@@ -17,8 +17,6 @@ DATABASE_CREATED: Final = b"create-db success"
 DATABASE_EXISTS: Final = b"database already exists"
 """The error message of ``create-db`` for an existing database. The error of a restore that would
 replace a database begins with the same text."""
-UNKNOWN_RESTORE_MODE: Final = b"restore-begin takes "
-"""The beginning of the error message for a restore mode that the node does not know."""
 NO_SUCH_BACKUP: Final = b"no such backup"
 NO_SUCH_RESTORE: Final = b"no such restore"
 OUTCOME_UNKNOWN: Final = b"outcome unknown"

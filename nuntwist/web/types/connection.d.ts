@@ -76,7 +76,7 @@ export declare class Connection {
     /** The response to the last login that has confirmed `user`. @type {any} */
     login: any;
     /** The retry token for a write that is first sent now: that of the login, with the log index of
-     * the latest position. A node of version 1.4 issues none. @type {string | undefined} */
+     * the latest position. @type {string | undefined} */
     retryToken: string | undefined;
     /** @type {WebSocket | undefined} */
     socket: WebSocket | undefined;

@@ -183,16 +183,6 @@ def test_a_long_list_of_skipped_credentials_is_truncated(
     assert run(*RESTORE, "--force").out.splitlines()[3] == "  and 2 more"
 
 
-@pytest.mark.parametrize("options", ["--force", "--merge"])
-def test_a_restore_is_refused_if_an_older_node_would_ignore_an_option(
-    run: Run, net: Network, monkeypatch: pytest.MonkeyPatch, options: str
-) -> None:
-    monkeypatch.setattr("nuntwist.operations.admin.archives.MODES", (b"new", b"force", b"merge"))
-    run(*BACKUP)
-    is_refused(run(*RESTORE, *options.split()), "runs an older release")
-    assert net.sent("restore-write") == 0
-
-
 @pytest.mark.parametrize(
     ("options", "reason"),
     [

@@ -97,8 +97,6 @@ def test_the_evictions_of_a_visitor_affect_no_other_user(
     assert retry(site.visitor("ann", session="0"), token) == UNKNOWN
     assert retry(site.visitor("bob", session="0"), token) == 31
     assert retry(site.visitor("ann", session="lost"), later_token) == 32
-    # This key makes a primary of release 1.4.0 distrust the earlier retries.
-    assert site.node.node.catalogue.by_name[b"d"].value(RESTORED) == b"0"
 
 
 def test_a_position_after_a_flood_of_sessions_renews_an_old_token(
@@ -140,6 +138,13 @@ def test_a_restore_affects_only_earlier_writes(node: MemoryNode, minutes: int) -
     wait(node, minutes)
     assert retry(node.page("board", session="a"), token) == UNKNOWN
     assert retry(node.page("board", session="later"), later_token) == 2
+
+
+def test_the_mark_of_an_eviction_by_release_2_2_is_no_restore(node: MemoryNode) -> None:
+    token = retry_token(node)
+    database = node.node.catalogue.by_name[b"board"]
+    node.node.pipeline.state.set_coalesced(database, RESTORED, b"0")
+    assert retry(node.page("board", session="a"), token) == 1
 
 
 def test_the_log_index_of_another_server_is_not_trusted(node: MemoryNode) -> None:

@@ -114,7 +114,7 @@ def test_the_records_of_expired_sessions_are_limited(
     for name in "abcde":
         increment(node, name, 1)
         wait(node)
-    assert sorted(saved(node))[:-1] == [b"$$session_expired_1", b"$$session_expired_2"]
+    assert sorted(saved(node)) == [b"$$session_expired_1", b"$$session_expired_2"]
     assert [kind(increment(node, name, 1)) for name in "cde"] == ["outcome_unknown"] * 3
 
 

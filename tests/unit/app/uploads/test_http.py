@@ -153,7 +153,7 @@ def test_the_checksum_of_a_receipt_is_signed_and_computed_once(site: Site, tmp_p
         assert "is invalid" in str(site.admin.call("set", key="f/1", value=value))
 
 
-def test_a_ticket_of_an_older_primary_gets_a_receipt_without_a_checksum(
+def test_a_ticket_stored_by_release_1_4_gets_a_receipt_without_a_checksum(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nuntwist.app.uploads.operations.CHECKSUM_PENDING", "")
