@@ -1,4 +1,4 @@
-# One node; docs/operations/docker.md tells how to build and run it.
+# One node; docs/operations/node.md tells how to build and run it.
 # All dependencies have wheels for this Python, so nothing is compiled.
 FROM python:3.11-slim AS build
 COPY . /source

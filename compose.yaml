@@ -1,4 +1,4 @@
-# Three nodes that are one database, on one machine; see docs/operations/docker.md.
+# Three nodes that are one database, on one machine; see docs/operations/node.md.
 # nuntwist.env holds NUN_USER and NUN_PWD. The health check is that of the Dockerfile.
 x-node: &node
   build: .

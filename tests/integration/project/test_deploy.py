@@ -1,4 +1,4 @@
-"""docs/operations/node.md, docker.md and their files, tested without systemd and Docker.
+"""docs/operations/node.md and its files, tested without systemd and Docker.
 
 The commands and the environment come from the files. Only paths, ports and host names are replaced.
 :mod:`tests.integration.project.test_install` tests the guide's installation steps.
@@ -30,7 +30,6 @@ from tests.support.sources import SOURCES
 ROOT = Path(__file__).parents[3]
 PROGRAMS = Path(sys.executable).parent
 PAGE = (ROOT / "docs/operations/node.md").read_text()
-DOCKER_PAGE = (ROOT / "docs/operations/docker.md").read_text()
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "compose.yaml").read_text())
 UNITS = sorted((TEMPLATES / "systemd").iterdir())
@@ -91,7 +90,6 @@ def credentials(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """The variables that the first commands of the guide write into ``nuntwist.env``."""
     place = tmp_path_factory.mktemp("credentials")
     (command,) = blocks("1. Create the credentials")
-    assert command in DOCKER_PAGE
     subprocess.run(["sh", "-ec", command], cwd=place, check=True)
     file = place / "nuntwist.env"
     assert file.stat().st_mode & 0o77 == 0
@@ -102,7 +100,7 @@ def credentials(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
 
 def test_the_shell_blocks_of_the_guide_have_valid_syntax() -> None:
-    for block in re.findall(r"^```sh\n(.*?)^```", PAGE + DOCKER_PAGE, re.MULTILINE | re.DOTALL):
+    for block in re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL):
         subprocess.run(["sh", "-n"], input=block, text=True, check=True)
 
 
@@ -232,12 +230,12 @@ def test_the_nodes_of_the_compose_file_form_a_replica_set(
 
 def test_the_guide_names_the_services_and_ports_of_the_compose_file() -> None:
     services = COMPOSE["services"]
-    named = re.findall(r"docker compose (?:exec|up -d --wait) (\w+)", DOCKER_PAGE)
+    named = re.findall(r"docker compose (?:exec|up -d --wait) (\w+)", PAGE)
     assert set(named) == set(services)
     published = [port for service in services.values() for port in service["ports"]]
     assert all(port.startswith("127.0.0.1:") for port in published)
     for port in published:
-        assert re.search(rf"\b{port.split(':')[1]}\b", DOCKER_PAGE)
+        assert re.search(rf"\b{port.split(':')[1]}\b", PAGE)
     assert COMPOSE["volumes"].keys() == services.keys()
 
 

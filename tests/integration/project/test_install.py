@@ -36,7 +36,7 @@ ROOT = Path(__file__).parents[3]
 def of_the_page() -> list[str]:
     """The commands of docs/operations/node.md that install a node, and those that start it."""
     page = (ROOT / "docs/operations/node.md").read_text()
-    section = page.partition("\n## 2. Install nuntwist\n")[2].partition("\n## ")[0]
+    section = page.partition("\n### Install for systemd\n")[2].partition("\n### ")[0]
     return re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 
 
