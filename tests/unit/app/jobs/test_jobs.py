@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from nuntwist import client, testing
 from nuntwist.app import App, Context, JobDatabase, Refused
+from nuntwist.errors import CommandError
+from nuntwist.jobs import oversight
 from nuntwist.server.node import Node
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes import jobs
@@ -246,15 +249,30 @@ def test_a_merge_restores_no_jobs(node: MemoryNode, mode: str) -> None:
     assert states(other) == ["scheduled"]
 
 
-def test_a_start_from_snapshots_alone_holds_jobs(
-    mailer: Mailer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def snapshots_with_a_job() -> SimulatedFiles:
     files = SimulatedFiles()
     node = start(Mailer(), files)
     order(node)
     snapshot(node)
     files = killed(files)
     files.contents = {name: data for name, data in files.contents.items() if "oplog" not in name}
+    return files
+
+
+def test_restored_jobs_do_not_run_if_the_log_has_no_room_to_hold_them(
+    mailer: Mailer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = snapshots_with_a_job()
+    monkeypatch.setattr(testing, "Node", partial(Node, is_new=True))
+    monkeypatch.setattr(oversight, "hold_jobs", Mock(side_effect=CommandError(b"the log is full")))
+    start(mailer, files).clock.advance(3_600)
+    assert mailer.ids == []
+
+
+def test_a_start_from_snapshots_alone_holds_jobs(
+    mailer: Mailer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = snapshots_with_a_job()
     with monkeypatch.context() as patch:
         patch.setattr(testing, "Node", partial(Node, is_new=True))
         node = start(mailer, files)
