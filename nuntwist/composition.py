@@ -14,7 +14,6 @@ from typing import Any
 from twisted.internet.defer import Deferred, succeed
 
 from nuntwist.app.accounts_proxy import accounts_proxy
-from nuntwist.app.deployment import Deployment
 from nuntwist.app.execution.executor import Executor
 from nuntwist.app.execution.threads import Threads
 from nuntwist.app.folder import RULES_FILE, app_plugins, warn_of_env_file, warn_of_other_rules
@@ -34,6 +33,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.net.http.handlers import HttpHandler
 from nuntwist.operations.in_process.local_driver import CallFromThread
 from nuntwist.server.children.record import ChildrenRecord, write_record
+from nuntwist.server.deployment import Deployment
 from nuntwist.server.memory_budget import memory_budget
 from nuntwist.server.node import Node
 from nuntwist.server.service import DatabaseService

@@ -22,7 +22,6 @@ These modules load an application:
 - ``folder``         turns its folder into a plugin
 - ``loading``        imports its ``functions.py``
 - ``environment``    the working directory and the variables that its code sees
-- ``deployment``     stores its rules when a single node starts
 
 The application process imports this package too. To keep that process small, the exported classes
 import the node's sessions and operations only for type checking.

@@ -1,4 +1,4 @@
-"""Runs the private node of ``nun-db restore --offline`` (:mod:`nuntwist.programs.restore_node`)."""
+"""Runs the private node of ``nun-db restore --offline`` (:mod:`nuntwist.server.restore_node`)."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def private_node(replaced: Iterable[str], engine_cache: Path | None = None) -> I
     """
     password = secrets.token_hex(16)
     names = [name for name in replaced if is_name(name.encode())]
-    command = [sys.executable, "-P", "-m", "nuntwist.programs.restore_node"]
+    command = [sys.executable, "-P", "-m", "nuntwist.server.restore_node"]
     directory = engine_cache or data_directory()
     process = subprocess.Popen(
         command if engine_cache is None else [*command, "engine"],

@@ -1,7 +1,6 @@
-"""The nodes that run as a whole process. Each extends a service with what its process needs.
+"""The nodes that run as a whole process. Each extends ``NodeService`` with what it needs.
 
 - ``node_program``  the node of ``twistd nundb``, with signals and systemd
 - ``serve/``        the nodes of ``nun-db serve``, with their accounts server
 - ``worker``        the program of a worker process, and ``worker_node`` its node
-- ``restore_node``  the private node that receives an offline restore
 """

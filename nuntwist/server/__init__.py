@@ -24,6 +24,7 @@ In reading order:
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
 - ``memory_budget`` divides the memory of the machine among data, indexes and clients.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
+- ``deployment`` stores a rules file when a single node starts.
 - ``logger`` writes the server log and the audit file; ``python_logging`` adds ``logging`` to it.
 - ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd, to
   ``nun-db dev`` or to a pytest fixture.
@@ -32,4 +33,5 @@ In reading order:
 - ``slow_steps`` logs what was running when the reactor was blocked.
 - ``workers/`` lets a node use several cores.
 - ``children/`` supervises child processes.
+- ``restore_node`` is the program of the private node that receives an offline restore.
 """

@@ -24,7 +24,6 @@ from twisted.internet.protocol import Factory
 
 from nuntwist.access.rule_compatibility import NEEDS_BUCKET
 from nuntwist.access.rules import parser
-from nuntwist.app.deployment import create_database
 from nuntwist.app.folder import RULES_FILE
 from nuntwist.base.addresses import in_short
 from nuntwist.base.lifecycle import Timer
@@ -37,6 +36,7 @@ from nuntwist.programs.serve.lost_writes import record_accepted_losses, set_asid
 from nuntwist.programs.serve.peer_port import external_address, open_peer_port
 from nuntwist.programs.serve.served_node import ServedNode, ServePlan
 from nuntwist.programs.serve.stored_set import StoredSet
+from nuntwist.server.deployment import create_database
 from nuntwist.server.notify import notify_parent
 from nuntwist.storage.data_directory import UNUSABLE
 

@@ -8,8 +8,8 @@ import pytest
 from twisted.internet.testing import MemoryReactorClock
 
 from nuntwist.config import NodeConfig
-from nuntwist.programs.restore_node import RestoreNode
 from nuntwist.server.children.record import ChildrenRecord, write_record
+from nuntwist.server.restore_node import RestoreNode
 from nuntwist.storage.data_directory import DiskFiles
 
 

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from nuntwist.access.rules import parser
-from nuntwist.app import deployment
 from nuntwist.errors import StartError
+from nuntwist.server import deployment
 from nuntwist.storage.data_directory import MemoryFiles, replace_durably
 from nuntwist.testing import MemoryNode
 

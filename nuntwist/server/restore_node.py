@@ -23,12 +23,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater, react
 from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogBeginner
 
-from nuntwist.app.deployment import forget_lost_rules
 from nuntwist.base.addresses import NOWHERE
 from nuntwist.base.limits import Memory
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import NodeError, StartError
 from nuntwist.server.children.record import ChildrenRecord, read_record
+from nuntwist.server.deployment import forget_lost_rules
 from nuntwist.server.fatal_errors import exit_with_failure
 from nuntwist.server.memory_budget import memory_budget
 from nuntwist.server.service import DatabaseService
