@@ -178,10 +178,11 @@ class NodeService(DatabaseService):
     async def _start_children(self) -> None:
         await self._app.start()
 
-    async def _record_start(self) -> None:
-        if self._deployment is not None:
+    async def _announce_start(self) -> None:
+        if self.running and self._deployment is not None:
             await self._replicas.flush()
             self._deployment.finish()
+        await super()._announce_start()
 
     def _why_not_ready(self) -> str | None:
         return "the application process is starting" if self._app.is_starting() else None

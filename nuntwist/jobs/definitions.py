@@ -20,8 +20,6 @@ DEFAULT_TIMEOUT: Final = 60.0
 DEFAULT_ATTEMPTS: Final = 10
 """The delays between this many attempts total 17 minutes."""
 MAX_ATTEMPTS: Final = 1_000
-MAX_RETRY_DELAY: Final = 3_600
-"""The longest delay between two attempts, in seconds."""
 
 
 class JobOptions(TypedDict, total=False):
@@ -83,11 +81,6 @@ class Job(Function):
         if inspect.iscoroutine(returned):
             returned.close()
             raise TypeError("the job has returned a coroutine: run it with asyncio.run(...)")
-
-
-def retry_delay(failed_attempts: int) -> int:
-    """Return the seconds until the next attempt. The delay begins at 2 seconds and doubles."""
-    return min(1 << failed_attempts, MAX_RETRY_DELAY)
 
 
 def _cron_of(name: str, options: JobOptions) -> Cron | None:

@@ -585,16 +585,14 @@ class DatabaseService(MultiService):
 
     async def _finish_start(self) -> None:
         await self._start_children()
-        if self.running:
-            await self._record_start()
-        if self.running:
-            self._add(self._ready_notice)
+        await self._announce_start()
 
     async def _start_children(self) -> None:
         """Wait for the child processes without which the node is not ready."""
 
-    async def _record_start(self) -> None:
-        """Record that the start has succeeded, before the node announces that it is ready."""
+    async def _announce_start(self) -> None:
+        if self.running:
+            self._add(self._ready_notice)
 
     def _why_not_ready(self) -> str | None:
         """Return what the node lacks, beside a replica set that accepts writes."""

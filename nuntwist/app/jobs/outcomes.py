@@ -17,11 +17,13 @@ from nuntwist.base.metrics import NodeInfo
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.jobs import Header, Processes, header_of
 from nuntwist.jobs import records
-from nuntwist.jobs.definitions import Job, retry_delay
+from nuntwist.jobs.definitions import Job
 from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.operations.writes.writer import Writer
 
+MAX_RETRY_DELAY: Final = 3_600
+"""The longest delay between two attempts, in seconds."""
 MAX_INTERRUPTIONS: Final = 3
 """A job fails permanently when this many of its runs in a row were interrupted by a crash of
 their process. A shutdown or a change of the primary does not count."""
@@ -38,6 +40,11 @@ PREDECESSOR_INTERRUPTED: Final = (
     f"the runs that have led to it were interrupted {MAX_INTERRUPTIONS} times in a row"
 )
 _logger = Logger()
+
+
+def retry_delay(failed_attempts: int) -> int:
+    """Return the seconds until the next attempt. The delay begins at 2 seconds and doubles."""
+    return min(1 << failed_attempts, MAX_RETRY_DELAY)
 
 
 def runs_alone(header: Header) -> bool:

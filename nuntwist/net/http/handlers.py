@@ -8,7 +8,8 @@ from nuntwist.net.http.request import HttpRequest
 class HttpHandler:
     """A row of the table ``HttpSite.handlers``. It overrides the methods that it needs.
 
-    The router offers each request to the rows in their order, and handles those that none takes.
+    After the paths for monitoring, the router offers a request to the rows in their order. It
+    handles the request itself if none takes it.
     """
 
     accepts_foreign_hosts = False
@@ -23,8 +24,8 @@ class HttpHandler:
         return None
 
     def early_refusal(self, unparsed: int, is_at_capacity: bool) -> bytes | None:
-        """Return the whole response for a newcomer who has to come back; or None to pass.
-        It is sent without parsing the request, so that a crowd can be refused cheaply.
+        """Return the whole response that tells a *newcomer*, a page that asks for its first token,
+        to come back; or None to pass. The request is not parsed, so a crowd is refused cheaply.
 
         :param unparsed: the number of addresses whose requests for a first token are not parsed.
         :param is_at_capacity: whether the node has no connection or time for another page.

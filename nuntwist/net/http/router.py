@@ -2,7 +2,7 @@
 
 A request for data (REST, or classic commands in a POST) gets 403 if it comes from a web page whose
 origin is not allowed, and 429 if its address has too many connections. The handlers of the
-application layer come first; see :mod:`nuntwist.net.http.handlers`.
+application layer precede REST; see :mod:`nuntwist.net.http.handlers`.
 """
 
 from __future__ import annotations

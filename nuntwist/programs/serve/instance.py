@@ -55,7 +55,7 @@ class Instance(ServedNode):
     The constructor blocks until the instance may start.
 
     :ivar finds_data: whether PostgreSQL had data of the replica set before this start.
-    :raise NodeError: if the rules or a setting are invalid, or PostgreSQL cannot be used.
+    :raise NodeError: if a setting is invalid or missing, or PostgreSQL cannot be used.
     """
 
     def __init__(self, reactor: Any, plan: ServePlan) -> None:
@@ -241,5 +241,6 @@ def _wait_for_postgres(is_first: bool) -> StoredSet:
             reason = f"{error} This instance keeps trying{limit}."
         if reason not in reported:
             reported.add(reason)
-            print(reason, file=sys.stderr, flush=True)
+            with suppress(OSError, ValueError):
+                print(reason, file=sys.stderr, flush=True)
         time.sleep(RETRY_SECONDS)

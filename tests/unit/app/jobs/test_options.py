@@ -9,8 +9,8 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from nuntwist.app import JobDatabase
+from nuntwist.app.jobs.outcomes import retry_delay
 from nuntwist.jobs.cron import Cron
-from nuntwist.jobs.definitions import retry_delay
 from nuntwist.net.http.monitoring import Monitoring
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start
 
