@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-from functools import lru_cache
 from io import BytesIO
 from typing import Any, Final
 
@@ -28,7 +26,6 @@ RESPONSE_DEPENDS_ON: Final = (
 )
 """The request headers that are kept while a response is pending. All others are freed when the
 handler returns."""
-_date_of = lru_cache(maxsize=1)(datetimeToString)
 
 
 def client_of(request: Request) -> tuple[str | None, str]:
@@ -149,12 +146,13 @@ class HttpRequest(Request):
             super().requestReceived(command, path.replace(b";", b"%3B"), version)
 
     def process(self) -> None:
-        """Render the root resource. It routes all paths, so Twisted need not traverse them."""
+        """Render the root resource. It routes all paths, so Twisted need not decode and keep their
+        segments, of which a client can send thousands."""
         if self.path == b"*":
             super().process()
             return
         self.site = self.channel.site
-        self.setHeader(b"date", _date_of(int(time.time())))
+        self.setHeader(b"date", datetimeToString())
         try:
             self.render(self.channel.site.resource)
         except Exception:

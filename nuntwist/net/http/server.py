@@ -21,7 +21,7 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property, partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
@@ -79,14 +79,6 @@ NO_SLOT: Final = (b"429 Too Many Requests", b"too many connections\n")
 NO_MEMORY: Final = (b"503 Service Unavailable", NO_ROOM + b"\n")
 HEADER_BYTES: Final = 200
 """The memory overhead of a parsed header in bytes, in addition to its text."""
-
-
-class _Endpoints(NamedTuple):
-    """The properties of a connection that Twisted would look up again for each request."""
-
-    peer: Any
-    host: Any
-    is_secure: bool
 
 
 class HttpConnection(HTTPChannel):
@@ -150,14 +142,6 @@ class HttpConnection(HTTPChannel):
     def _close_if_quiet(self) -> bool:
         return not self.is_closing and self._policy.close_if_quiet(self)
 
-    @cached_property
-    def _endpoints(self) -> _Endpoints:
-        # Caching is safe: this property is first read while handling a request, and by then any
-        # PROXY protocol header has already set the real client address.
-        return _Endpoints(
-            peer=super().getPeer(), host=super().getHost(), is_secure=super().isSecure()
-        )
-
     @property
     def method(self) -> bytes:
         """The method of the request that is being received."""
@@ -169,15 +153,6 @@ class HttpConnection(HTTPChannel):
         """The path and the query of the request that is being received."""
         target: bytes = self._path
         return target
-
-    def getPeer(self) -> Any:
-        return self._endpoints.peer
-
-    def getHost(self) -> Any:
-        return self._endpoints.host
-
-    def isSecure(self) -> bool:
-        return self._endpoints.is_secure
 
     def dataReceived(self, data: bytes) -> None:
         if self.is_closing:
