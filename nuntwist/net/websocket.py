@@ -169,7 +169,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         if begun + size > MAX_HEAD:
             self._refuse_large_head()
             return b""
-        self._dataReceived(data[:size])
+        super().dataReceived(data[:size])
         return b"" if self.session is None else data[size:]
 
     def _refuse_large_head(self) -> None:

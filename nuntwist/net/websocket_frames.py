@@ -46,11 +46,6 @@ def read_small_frames(
     :param first: the first header byte (flags and opcode) that a frame must have.
     :return: their unmasked payloads, and how many bytes of ``data`` they occupied.
     """
-    size = len(data) - HEAD
-    if 0 <= size <= MAX_SMALL and data[1] == _MASKED + size and data[0] == first:
-        # Fast path for exactly one frame, typical of a client that waits for each reply.
-        mask = int.from_bytes((data[2:HEAD] * 32)[:size])
-        return [(int.from_bytes(data[HEAD:]) ^ mask).to_bytes(size)], HEAD + size
     at = 0
     end = len(data) if len(data) < AT_ONCE else AT_ONCE
     masks = []
@@ -154,7 +149,7 @@ class InflatingProtocol(WebSocketServerProtocol):
             # Limit the input per call, because malicious deflate blocks can be slow to process even
             # if they produce no output.
             size = min(size, AT_ONCE)
-        self._dataReceived(data[:size])
+        super().dataReceived(data[:size])
         return size
 
     def _missing(self) -> int:
