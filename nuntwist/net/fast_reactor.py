@@ -118,16 +118,10 @@ class FastTransport(CountedTransport, tcp.Server):
     _is_paused = False  # Whether reading is paused.
     _sender: Session | None = None
 
-    def __init__(self, *args: Any) -> None:
-        super().__init__(*args)
-        # Look these methods up once for each connection, not for each call.
-        self._recv = self.socket.recv
-        self._send = self.socket.send
-
     def attach_sender(self, sender: Session) -> None:
         """Let a session call the socket's ``send``, saving a function call per notification."""
         self._sender = sender
-        sender.send = takes_nothing if self._queued else self._send
+        sender.send = takes_nothing if self._queued else self.socket.send
 
     def detach_sender(self) -> None:
         if self._sender is not None:
@@ -145,7 +139,7 @@ class FastTransport(CountedTransport, tcp.Server):
     def stopWriting(self) -> None:
         self._queued = False
         if self._sender is not None and self.connected:
-            self._sender.send = self._send
+            self._sender.send = self.socket.send
         super().stopWriting()
 
     def abortConnection(self) -> None:
@@ -188,7 +182,7 @@ class FastTransport(CountedTransport, tcp.Server):
             self.stopReading()
             return None
         try:
-            data = self._recv(self.expected)
+            data = self.socket.recv(self.expected)
         except BlockingIOError:
             return None
         except OSError:
@@ -211,11 +205,11 @@ class FastTransport(CountedTransport, tcp.Server):
 
     def write(self, data: bytes) -> None:
         """Send immediately if the queue is empty; queue the bytes that were not sent."""
-        if self._queued or self.TLS:
+        if self._queued or self.TLS or not self.connected:
             tcp.Server.write(self, data)
             return
         try:
-            sent = self._send(data)
+            sent = self.socket.send(data)
         except OSError:
             # The socket is full, broken or closed. Twisted's write detects which, and notifies the
             # protocol as usual.
