@@ -17,7 +17,8 @@ requests:
   ``FastLoop`` reads those directly, and passes all other events to the reactor's code.
 
 On a busy node, several iterations run before the reactor checks its timers, which delays the timers
-by a few milliseconds at most.
+by a few milliseconds at most. With a single iteration, a node that has queued work would run two
+slices of it between polls: one at the end of the iteration, and one from a timer.
 
 The reactor's code still handles other services in the process. If other code has already replaced
 the iteration, ``FastLoop`` is not installed. The original is restored when the node stops.
@@ -161,8 +162,8 @@ class FastTransport(CountedTransport, tcp.Server):
     def pauseProducing(self) -> None:
         """Pause reading lazily: the socket is removed from the reactor only if input arrives.
 
-        Most clients send nothing while they wait for a reply, and two system calls per pause would
-        take a tenth of a busy node's time.
+        Most clients send nothing while they wait for a reply, so this saves two system calls per
+        pause.
         """
         self._is_paused = True
 
@@ -194,7 +195,7 @@ class FastTransport(CountedTransport, tcp.Server):
             return error
         if not data:
             return CONNECTION_DONE
-        # Use a small buffer if possible: allocating 64 KiB costs more than a short request.
+        # A full buffer marks a bulk connection, which FastLoop reads after the others.
         self.expected = LARGE_READ if len(data) == self.expected else SMALL_READ
         try:
             self.protocol.dataReceived(data)

@@ -517,7 +517,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
 
     def sendData(self, data: bytes, sync: bool = False, chopsize: int | None = None) -> None:
         """Write a handshake or a control frame. Autobahn would also format a debug message, which
-        takes a sixth of the time to close a session. Only its tests use the other arguments."""
+        adds 7 % to the time to close a session. Only its tests use the other arguments."""
         self.transport.write(data)
 
     def dropConnection(self, abort: bool = False) -> None:
