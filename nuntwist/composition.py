@@ -52,35 +52,15 @@ class ApplicationLayer:
         self, node: Node, call_from_thread: CallFromThread, processes: Mapping[bytes, Executor]
     ) -> None:
         self._node = node
-        calls = node.plugin_calls
-        scheduler = node.pipeline.scheduler
         executors = {
-            name: processes.get(name) or Threads(call_from_thread, scheduler, node.counters)
-            for name in node.apps
+            name: processes.get(name) or Threads(node, call_from_thread) for name in node.apps
         }
-        self.functions = Functions(node.apps, node.reads, node.writer, calls)
-        queries = Queries(self.functions, node.reads, node.watches, calls, node.refusals)
-        self.jobs = Jobs(
-            apps=node.apps,
-            writer=node.writer,
-            requests=node.local_requests,
-            calls=calls,
-            executors=executors,
-            info=node.info,
-            scheduler=scheduler,
-            oversight=node.job_oversight,
-        )
-        self.routes = Routes(
-            apps=node.apps,
-            requests=node.local_requests,
-            scheduler=scheduler,
-            executors=executors,
-            calls=calls,
-            rate_buckets=node.limits.rate_buckets,
-        )
-        self.uploads = UnfinishedUploads(node.files, node.pipeline, node.sweeper)
-        quotas = UploadQuotas(node.files, self.uploads, node.limits, node.counters, node.clock)
-        file_operations = FileOperations(node.writer, quotas)
+        self.functions = Functions(node)
+        queries = Queries(node, self.functions)
+        self.jobs = Jobs(node, executors)
+        self.routes = Routes(node, executors)
+        self.uploads = UnfinishedUploads(node)
+        file_operations = FileOperations(node.writer, UploadQuotas(node, self.uploads))
         node.registry.add(self.functions, queries, self.jobs, file_operations)
         node.add_parts(self.jobs, self.routes, self.uploads)
 
@@ -92,15 +72,14 @@ class ApplicationLayer:
         :param public: the directory of the static site; None for none.
         """
         node = self._node
-        scheduler = node.pipeline.scheduler
         handlers: list[HttpHandler] = [UploadHandler(node.files, node.pipeline)]
         if config.accounts_proxy == "on":
-            handlers.append(accounts_proxy(config, reactor, scheduler, node.provider_keys))
+            handlers.append(accounts_proxy(node, config, reactor))
         if node.apps:
             handlers.append(RouteHandler(self.routes, config.allowed_origins, config.route_hosts))
             handlers.append(MisdirectedWrites(self.routes, node.registry))
         if public is not None:
-            handlers.append(PublicFiles(public, scheduler))
+            handlers.append(PublicFiles(public, node.pipeline.scheduler))
         return handlers
 
 

@@ -37,7 +37,7 @@ from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.access.tokens.openid import ProviderKeys
 from nuntwist.base.clock import IClock
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
-from nuntwist.commit.scheduler import MANY_ADDRESSES, SHORT_QUEUE, Scheduler
+from nuntwist.commit.scheduler import MANY_ADDRESSES, SHORT_QUEUE
 from nuntwist.config import NodeConfig
 from nuntwist.net.fast_reactor import postponed_reads
 from nuntwist.net.http.handlers import HttpHandler
@@ -50,6 +50,7 @@ from nuntwist.net.http.request import (
 )
 from nuntwist.net.http.responses import refuse_for_now, respond
 from nuntwist.net.http.router import FULL
+from nuntwist.server.node import Node
 
 ACCOUNTS_ROOT: Final = b"/accounts/"
 TOKEN_PATH: Final = b"/accounts/token"
@@ -257,10 +258,9 @@ class AccountsProxy(HttpHandler):
             _send(request, *response)
 
 
-def accounts_proxy(
-    config: NodeConfig, reactor: Any, scheduler: Scheduler, keys: ProviderKeys
-) -> AccountsProxy:
+def accounts_proxy(node: Node, config: NodeConfig, reactor: Any) -> AccountsProxy:
     """Return the proxy to the server at ``NUN_ACCOUNTS_URL``."""
+    scheduler = node.pipeline.scheduler
     url = urlsplit(config.accounts_url)
     endpoint = HostnameEndpoint(reactor, url.hostname or "", url.port or 80)
 
@@ -269,7 +269,7 @@ def accounts_proxy(
         queued = scheduler.waiting_addresses if scheduler.is_overloaded else 0
         return queued + postponed_reads(reactor, at_least_seconds=BACKLOG_SECONDS)
 
-    return AccountsProxy(endpoint, scheduler.clock, keys, count_waiting)
+    return AccountsProxy(endpoint, node.clock, node.provider_keys, count_waiting)
 
 
 class ResponseTooLarge(Exception):

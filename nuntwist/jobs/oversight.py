@@ -15,12 +15,7 @@ from nuntwist.database.jobs import header_of
 from nuntwist.errors import CommandError, counted
 from nuntwist.interfaces import IApplication
 from nuntwist.jobs import records
-from nuntwist.jobs.inspection import (
-    JobSummary,
-    Mismatch,
-    find_mismatches,
-    summarize,
-)
+from nuntwist.jobs.inspection import JobSummary, Mismatch, find_mismatches, summarize
 from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.storage.backups.restore import hold_jobs
 

@@ -14,21 +14,18 @@ from twisted.python.failure import Failure
 
 from nuntwist.app.execution.database import Database
 from nuntwist.app.execution.executor import Execution, Executor, NotStarted
-from nuntwist.base.metrics import Counters
-from nuntwist.commit.scheduler import Scheduler
 from nuntwist.operations.in_process.local_driver import CallFromThread, ThreadDriver
+from nuntwist.server.node import Node
 
 
 class Threads(Executor):
     """The executor of an application that has no application process."""
 
-    def __init__(
-        self, call_from_thread: CallFromThread, scheduler: Scheduler, counters: Counters
-    ) -> None:
+    def __init__(self, node: Node, call_from_thread: CallFromThread) -> None:
         super().__init__()
         self._call_from_thread = call_from_thread
-        self._scheduler = scheduler
-        self._counters = counters
+        self._scheduler = node.pipeline.scheduler
+        self._counters = node.counters
 
     def start(self, execution: Execution) -> None:
         """Start the thread of a task."""

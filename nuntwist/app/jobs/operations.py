@@ -17,21 +17,12 @@ from nuntwist.app.jobs.outcomes import Outcomes
 from nuntwist.app.jobs.runner import Isolation, Runner
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import KEY, LogEntry
-from nuntwist.base.metrics import NodeInfo
-from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import JOB_PREFIX, StoredDatabase
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.errors import CommandError, ErrorKind, counted, shorten
 from nuntwist.jobs import records
-from nuntwist.jobs.inspection import (
-    jobs_by_state,
-    state_of,
-)
-from nuntwist.jobs.oversight import JobOversight
+from nuntwist.jobs.inspection import jobs_by_state, state_of
 from nuntwist.operations.common import selected, shown
-from nuntwist.operations.in_process.local_requests import LocalRequests
-from nuntwist.operations.writes.validators import PluginCalls
-from nuntwist.operations.writes.writer import Writer
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import (
     FunctionList,
@@ -41,6 +32,7 @@ from nuntwist.protocol.calls.results import (
     JobView,
     Written,
 )
+from nuntwist.server.node import Node
 from nuntwist.sessions.session import Session
 from nuntwist.signatures.function import Function
 
@@ -60,42 +52,20 @@ _logger = Logger()
 class Jobs(NodePart):
     """Runs and manages the jobs of all applications of a node.
 
-    :param apps: the applications, by the name of their database.
     :param executors: run the plain ``def`` jobs, by the name of their database.
     """
 
-    def __init__(
-        self,
-        *,
-        apps: Mapping[bytes, App],
-        writer: Writer,
-        requests: LocalRequests,
-        calls: PluginCalls,
-        executors: Mapping[bytes, Executor],
-        info: NodeInfo,
-        scheduler: Scheduler,
-        oversight: JobOversight,
-    ) -> None:
-        self._apps = apps
-        self._writer = writer
-        self._oversight = oversight
-        self._totals = calls.counters.functions
-        self._errors = calls.recent_errors
-        outcomes = Outcomes(writer, calls, info)
+    def __init__(self, node: Node, executors: Mapping[bytes, Executor]) -> None:
+        self._apps: Mapping[bytes, App] = node.apps
+        self._writer = node.writer
+        self._oversight = node.job_oversight
+        self._totals = node.counters.functions
+        self._errors = node.plugin_calls.recent_errors
+        outcomes = Outcomes(node.writer, node.plugin_calls, node.info)
         isolation = Isolation()
         self._runners = {
-            name: Runner(
-                name=name,
-                jobs=app.jobs,
-                writer=writer,
-                requests=requests,
-                outcomes=outcomes,
-                executor=executors[name],
-                time_limit=calls.time_limit,
-                isolation=isolation,
-                scheduler=scheduler,
-            )
-            for name, app in apps.items()
+            name: Runner(node, name, executors[name], outcomes, isolation)
+            for name, app in self._apps.items()
             if app.jobs
         }
 

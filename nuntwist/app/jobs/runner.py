@@ -25,15 +25,12 @@ from nuntwist.app.jobs.queue import SLICE_JOBS, JobQueue, QueuedJob
 from nuntwist.app.jobs.runs import JobAttempt, RunStage, thread_name
 from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
-from nuntwist.base.time_limit import TimeLimit
-from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import JOB_PREFIX, StoredDatabase
 from nuntwist.database.jobs import DueJob, Header, header_of
 from nuntwist.jobs import records
 from nuntwist.jobs.definitions import MAX_RUNNING, Job
 from nuntwist.operations.in_process.local_driver import LocalDriver
-from nuntwist.operations.in_process.local_requests import LocalRequests
-from nuntwist.operations.writes.writer import Writer
+from nuntwist.server.node import Node
 from nuntwist.sessions.identity import JobRun
 
 REVIEW_SECONDS: Final = 1.0
@@ -64,35 +61,24 @@ class Runner:
     """Runs the jobs of one database while this node is primary.
 
     :param name: the name of the database, which need not exist yet.
-    :param jobs: the functions that this node has, by name.
     :ivar running: the runs whose outcome is not stored yet, by the key of their job. A job that
         replaces a running one has the same key, and so waits for the end of that run.
     """
 
     def __init__(
-        self,
-        *,
-        name: bytes,
-        jobs: Mapping[str, Job],
-        writer: Writer,
-        requests: LocalRequests,
-        outcomes: Outcomes,
-        executor: Executor,
-        time_limit: TimeLimit,
-        isolation: Isolation,
-        scheduler: Scheduler,
+        self, node: Node, name: bytes, executor: Executor, outcomes: Outcomes, isolation: Isolation
     ) -> None:
         self._name = name
-        self._jobs = jobs
-        self._writer = writer
-        self._journal = writer.journal
-        self._clock = writer.clock
-        self._requests = requests
+        self._jobs: Mapping[str, Job] = node.apps[name].jobs
+        self._writer = node.writer
+        self._journal = node.journal
+        self._clock = node.clock
+        self._requests = node.local_requests
         self._outcomes = outcomes
         self._executor = executor
-        self._time_limit = time_limit
+        self._time_limit = node.plugin_calls.time_limit
         self._isolation = isolation
-        self._scheduler = scheduler
+        self._scheduler = node.pipeline.scheduler
         self.running: dict[bytes, JobAttempt] = {}
         # The database whose jobs are queued; None if the queue must be rebuilt.
         self._database: StoredDatabase | None = None
@@ -110,7 +96,7 @@ class Runner:
         self._has_stopped = False
         isolation.runners.append(self)
         executor.observers.append(self._wake)
-        writer.state.feed.of_keys.append((JOB_PREFIX, self._on_change))
+        node.state.feed.of_keys.append((JOB_PREFIX, self._on_change))
 
     def become_primary(self) -> None:
         """Begin to run jobs; called when this node becomes the primary."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeVar
 
@@ -18,16 +17,14 @@ from nuntwist.app.transactions.calls import Functions, check_may_call
 from nuntwist.base.time_limit import QUERY_SECONDS
 from nuntwist.database.json_values import to_json, to_text
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind, shorten
-from nuntwist.operations.admin.refusals import Refusals
 from nuntwist.operations.common import selected
 from nuntwist.operations.context.staged_writes import StagedWrites
-from nuntwist.operations.reads import Reads
-from nuntwist.operations.watches import INTERRUPTED, Watches
+from nuntwist.operations.watches import INTERRUPTED
 from nuntwist.operations.writes.plan import Author
-from nuntwist.operations.writes.validators import PluginCalls
 from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.protocol.calls.results import Returned, Watching
 from nuntwist.protocol.jsonrpc.query_functions import window_name
+from nuntwist.server.node import Node
 from nuntwist.sessions.query_results import QueryResult, QueryRun
 from nuntwist.sessions.session import Session
 from nuntwist.watches.resume import position_of
@@ -38,18 +35,18 @@ _TOO_MANY_INDEXES: Final = Error(
 )
 
 
-@dataclass(eq=False)
 class Queries:
     """Runs the query functions of a node's applications.
 
     A request that has waited for an index starts again, because its rights may have changed.
     """
 
-    _functions: Functions
-    _reads: Reads
-    _watches: Watches
-    _calls: PluginCalls
-    _refusals: Refusals
+    def __init__(self, node: Node, functions: Functions) -> None:
+        self._functions = functions
+        self._reads = node.reads
+        self._watches = node.watches
+        self._calls = node.plugin_calls
+        self._refusals = node.refusals
 
     @operation(Needs.DATABASE, waits=True)
     def read_call(

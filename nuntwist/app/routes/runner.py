@@ -21,17 +21,14 @@ from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from nuntwist.access.rules.rate_limits import TokenBuckets
-from nuntwist.app.application import App
 from nuntwist.app.execution.executor import Execution, Executor, NotStarted, ProcessCrashed, Task
 from nuntwist.app.routes.matching import Endpoint, RouteTable
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
 from nuntwist.base.lifecycle import NodePart
-from nuntwist.commit.scheduler import Scheduler
 from nuntwist.operations.in_process.local_driver import LocalDriver
-from nuntwist.operations.in_process.local_requests import LocalRequests
-from nuntwist.operations.writes.validators import PluginCalls
+from nuntwist.server.node import Node
 
 MAX_RUNNING: Final = 16
 MAX_WAITING: Final = 2_000
@@ -71,29 +68,18 @@ class _RouteLimiter(FairLimiter):
 class Routes(NodePart):
     """The routes of all applications of a node.
 
-    :param apps: the applications, by the name of their database.
     :param executors: run the functions, by the name of their database.
-    :param rate_buckets: the maximum number of token buckets for the routes' rate limits.
     :raise StartError: if two applications have a route with the same path and method.
     """
 
-    def __init__(
-        self,
-        *,
-        apps: Mapping[bytes, App],
-        requests: LocalRequests,
-        scheduler: Scheduler,
-        executors: Mapping[bytes, Executor],
-        calls: PluginCalls,
-        rate_buckets: int,
-    ) -> None:
-        self.table = RouteTable(apps)
-        self._requests = requests
-        self._clock = scheduler.clock
+    def __init__(self, node: Node, executors: Mapping[bytes, Executor]) -> None:
+        self.table = RouteTable(node.apps)
+        self._requests = node.local_requests
+        self._clock = node.clock
         self._executors = executors
-        self._limiters = {name: _RouteLimiter(executors[name], self._clock) for name in apps}
-        self._calls = calls
-        self._buckets = TokenBuckets(self._clock, rate_buckets)
+        self._limiters = {name: _RouteLimiter(executors[name], self._clock) for name in node.apps}
+        self._calls = node.plugin_calls
+        self._buckets = TokenBuckets(self._clock, node.limits.rate_buckets)
         self._running: dict[Execution, _Call] = {}
         self.is_stopping = False
 

@@ -23,12 +23,10 @@ from nuntwist.jobs import records
 from nuntwist.operations.common import selected
 from nuntwist.operations.context.context import Context
 from nuntwist.operations.context.staged_writes import StagedWrites
-from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.plan import Author
-from nuntwist.operations.writes.validators import PluginCalls
-from nuntwist.operations.writes.writer import Writer
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Written
+from nuntwist.server.node import Node
 from nuntwist.sessions.session import Session
 from nuntwist.signatures.function import Function
 
@@ -43,14 +41,12 @@ class Functions:
     :ivar apps: the applications, by the name of their database.
     """
 
-    def __init__(
-        self, apps: Mapping[bytes, App], reads: Reads, writer: Writer, calls: PluginCalls
-    ) -> None:
-        self.apps = apps
+    def __init__(self, node: Node) -> None:
+        self.apps: Mapping[bytes, App] = node.apps
         self.fatal_calls = FatalCalls()
-        self._reads = reads
-        self._writer = writer
-        self._calls = calls
+        self._reads = node.reads
+        self._writer = node.writer
+        self._calls = node.plugin_calls
         self._slow_log = LogThrottle()
         # Export zeros from the start, or Prometheus would miss the first error of each function.
         for database, app in self.apps.items():
@@ -63,7 +59,7 @@ class Functions:
             }
             for kind, names in kinds.items():
                 for name in names:
-                    calls.counters.functions[database, kind, name] = FunctionTotals()
+                    node.counters.functions[database, kind, name] = FunctionTotals()
 
     @operation(Needs.DATABASE, writes=True)
     def call(self, session: Session, name: bytes, value: bytes) -> Written | Error:

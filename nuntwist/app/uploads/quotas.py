@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
 from typing import Final, NoReturn
 
 from twisted.logger import Logger
@@ -11,10 +10,7 @@ from twisted.logger import Logger
 from nuntwist.access.rules.definitions import KeyRule, Rules
 from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.app.uploads.unfinished import UnfinishedUploads
-from nuntwist.base.clock import IClock
-from nuntwist.base.limits import Limits
 from nuntwist.base.log_throttle import LogThrottle
-from nuntwist.base.metrics import Counters
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import (
     MIN_CHARGE,
@@ -24,7 +20,7 @@ from nuntwist.database.file_records import (
 )
 from nuntwist.errors import ALREADY_LOGGED, CommandError, ErrorKind, counted
 from nuntwist.files.sweep import DAY_SECONDS, SWEEP_SECONDS
-from nuntwist.files.transfers import FileTransfers
+from nuntwist.server.node import Node
 
 FOLDER_QUOTA: Final = 4 << 30
 """The default ``file_quota`` in a folder, where the share of the free disk is a second limit."""
@@ -53,16 +49,16 @@ def _wait_ms(files: StoredFiles, record: FileRecord, quota: int, room: int | Non
     return excess_until - day_ago + int(SWEEP_SECONDS * 1000)
 
 
-@dataclass(eq=False)
 class UploadQuotas:
     """Limits the bytes of files on the disk, from one address, and in one database."""
 
-    files: FileTransfers
-    uploads: UnfinishedUploads
-    limits: Limits
-    counters: Counters
-    clock: IClock
-    _quota_log: LogThrottle = field(default_factory=LogThrottle, init=False)
+    def __init__(self, node: Node, uploads: UnfinishedUploads) -> None:
+        self.files = node.files
+        self.uploads = uploads
+        self.limits = node.limits
+        self.counters = node.counters
+        self.clock = node.clock
+        self._quota_log = LogThrottle()
 
     def check(
         self, database: StoredDatabase, rules: Rules, rule: KeyRule, record: FileRecord

@@ -24,9 +24,8 @@ from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import FILE_PREFIX, FileRecord, network_of, record_key
 from nuntwist.errors import CommandError, StorageUnavailable
-from nuntwist.files.sweep import AT_ONCE, Sweeper
-from nuntwist.files.transfers import FileTransfers
-from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.files.sweep import AT_ONCE
+from nuntwist.server.node import Node
 
 POLL_SECONDS: Final = 30.0
 IDLE_SECONDS: Final = 180.0
@@ -50,17 +49,17 @@ class _Activity:
 class UnfinishedUploads(NodePart):
     """Watches the unfinished uploads of all databases while this node is the primary."""
 
-    def __init__(self, files: FileTransfers, pipeline: Pipeline, sweeper: Sweeper) -> None:
-        self._files = files
-        self._clock = files.clock
-        self._pipeline = pipeline
-        self._sweeper = sweeper
+    def __init__(self, node: Node) -> None:
+        self._files = node.files
+        self._clock = node.clock
+        self._pipeline = node.pipeline
+        self._sweeper = node.sweeper
         self._activity: dict[bytes, _Activity] = {}
         self._poll_timer: IDelayedCall | None = None
         self._deleting: set[bytes] = set()
         self._throttle = LogThrottle()
         self._has_stopped = False
-        pipeline.state.feed.of_keys.append((FILE_PREFIX, self._on_record))
+        node.state.feed.of_keys.append((FILE_PREFIX, self._on_record))
 
     def become_primary(self) -> None:
         self._activity = {}
