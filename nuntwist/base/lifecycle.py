@@ -1,14 +1,23 @@
-"""The base classes of everything that starts and stops with a node."""
+"""The base classes of everything that starts and stops with a node, and the wait in a stop."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
-from twisted.internet.task import LoopingCall
+from twisted.internet.task import LoopingCall, deferLater
 
 from nuntwist.base.clock import IClock
+
+POLL_SECONDS: Final = 0.01
+
+
+async def wait_while(is_busy: Callable[[], object], clock: IClock, deadline: float) -> None:
+    """Poll until ``is_busy`` returns a false value, or ``clock.seconds()`` reaches a deadline."""
+    while is_busy() and clock.seconds() < deadline:
+        await deferLater(clock, POLL_SECONDS)
 
 
 class NodePart:

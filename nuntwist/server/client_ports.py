@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, gatherResults
-from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from nuntwist.base.addresses import PROXIED, listening_name
 from nuntwist.base.clock import IClock
+from nuntwist.base.lifecycle import wait_while
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError, reason_of
 from nuntwist.net.connection_limits import ConnectionPolicy
@@ -34,8 +34,6 @@ Docker kills a container after 10 s by default."""
 HTTP_SECONDS: Final = 2.0
 """How long a stopping node always waits for HTTP requests, such as those for files and tokens. A
 paused video never finishes, and a single node serves nobody during this wait."""
-CHECK_SECONDS: Final = 0.01
-"""The interval at which a stopping node checks whether its clients are gone."""
 
 
 class ClientPorts:
@@ -182,8 +180,7 @@ class ClientPorts:
         # reset a connection with unread input, and the client would lose its last responses.
         deadline = max(deadline, clock.seconds() + LINGER_SECONDS)
         counters = self._node.counters
-        while (counters.connections or self._policy.closing) and clock.seconds() < deadline:
-            await deferLater(clock, CHECK_SECONDS)
+        await wait_while(lambda: counters.connections or self._policy.closing, clock, deadline)
         if counters.connections:
             self._logger.warn(
                 "{count} clients did not read their last responses within {seconds:.0f} s",
@@ -194,8 +191,7 @@ class ClientPorts:
     async def _finish_requests(self, site: HttpSite) -> None:
         deadline = self._clock.seconds() + HTTP_SECONDS
         site.end_keep_alive()
-        while site.connections and self._clock.seconds() < deadline:
-            await deferLater(self._clock, CHECK_SECONDS)
+        await wait_while(lambda: site.connections, self._clock, deadline)
         site.refuse_incomplete_requests()
 
 

@@ -8,14 +8,13 @@ from itertools import islice
 from typing import Final
 
 from msgspec import json, structs
-from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from nuntwist.app.application import App
 from nuntwist.app.execution.executor import Executor
 from nuntwist.app.jobs.outcomes import Outcomes
 from nuntwist.app.jobs.runner import Isolation, Runner
-from nuntwist.base.lifecycle import NodePart
+from nuntwist.base.lifecycle import NodePart, wait_while
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.database.database import JOB_PREFIX, StoredDatabase
 from nuntwist.database.jobs import Header, header_of
@@ -45,7 +44,6 @@ SHOWN_ARGUMENTS: Final = 1_000
 """The number of bytes to which a job's arguments are truncated in a listing."""
 GRACE_SECONDS: Final = 5.0
 """How long a graceful shutdown waits for running jobs, in seconds."""
-CHECK_SECONDS: Final = 0.02
 _logger = Logger()
 
 
@@ -92,8 +90,7 @@ class Jobs(NodePart):
                 seconds=GRACE_SECONDS,
                 jobs=counted(self.running, "running job"),
             )
-        while self.running and clock.seconds() < deadline:
-            await deferLater(clock, CHECK_SECONDS)
+        await wait_while(lambda: self.running, clock, deadline)
         self.step_down()
 
     def step_down(self) -> None:

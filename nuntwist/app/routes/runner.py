@@ -17,7 +17,6 @@ from typing import Final, NamedTuple
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IDelayedCall
-from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
 from nuntwist.access.rules.rate_limits import TokenBuckets
@@ -26,7 +25,7 @@ from nuntwist.app.routes.matching import Endpoint, RouteTable
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
-from nuntwist.base.lifecycle import NodePart
+from nuntwist.base.lifecycle import NodePart, wait_while
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.server.node import Node
 
@@ -37,7 +36,6 @@ WAIT_SECONDS: Final = 30.0
 """How long a request may wait for a thread."""
 GRACE_SECONDS: Final = 2.0
 """How long a graceful shutdown waits for the requests that are already queued or running."""
-CHECK_SECONDS: Final = 0.02
 STOPPING: Final = "this node is stopping"
 
 
@@ -162,8 +160,7 @@ class Routes(NodePart):
         then respond with 503 to those that remain."""
         self.is_stopping = True
         deadline = self._clock.seconds() + GRACE_SECONDS
-        while self.unfinished and self._clock.seconds() < deadline:
-            await deferLater(self._clock, CHECK_SECONDS)
+        await wait_while(lambda: self.unfinished, self._clock, deadline)
         self.stop()
 
     def stop(self) -> None:
