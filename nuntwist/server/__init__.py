@@ -1,7 +1,7 @@
 """Builds the database of a node from its configuration, and starts and stops it.
 
-This is the only package where all parts of the database meet. Other modules get the parts that they
-need as arguments. The life cycle of a node is:
+This is the only package where all parts of the database meet. The modules below it get the parts
+that they need as arguments. The life cycle of a node is:
 
 1. Lock the data directory; check the log; open the snapshot storage.
 2. Recover: load the snapshots and replay the log.
