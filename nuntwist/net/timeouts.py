@@ -31,7 +31,7 @@ from typing import Any, Final
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
 from nuntwist.base.addresses import peer_name
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 
 CHECKS: Final = 20
 """The maximum number of times that expired connections are looked for in one timeout period. A
@@ -99,9 +99,8 @@ class ConnectionTimeout:
         """Cancel all timeouts, and ignore further calls of ``start``."""
         self.limit = 0.0
         self._since.clear()
-        if self._call is not None:
-            self._call.cancel()
-            self._call = None
+        cancel_timer(self._call)
+        self._call = None
 
     def _check(self) -> None:
         now = self._seconds()

@@ -10,6 +10,7 @@ from typing import Any, Final, NoReturn
 
 from msgspec import structs
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -249,9 +250,8 @@ class Logins:
         if wait == 0.0:
             return attempt(None)
         self.counters.delayed_logins += 1
-        turn: Deferred[None] = Deferred(lambda _: timer.cancel())
         seconds = REFUSAL_SECONDS if wait is None else wait
-        timer = self.scheduler.call_later(seconds, turn.callback, None)
+        turn: Deferred[None] = deferLater(self.scheduler.clock, seconds)
         return self._while_open(session, turn).addCallback(attempt)
 
     def _use_as_admin(

@@ -17,6 +17,7 @@ from twisted.web.client import Agent, HTTPConnectionPool
 from twisted.web.iweb import IResponse
 
 from nuntwist.access.tokens.openid import FetchError, may_follow
+from nuntwist.base.clock import cancel_timer
 
 FETCH_SECONDS: Final = 5.0
 """The timeout for a whole fetch in seconds, including the DNS look-up and all redirects."""
@@ -85,8 +86,7 @@ def fetch(reactor: Any, url: str, seconds: float = FETCH_SECONDS) -> Deferred[by
 
     def finish(result: bytes | Failure) -> bytes:
         is_late = not timer.active()
-        if not is_late:
-            timer.cancel()
+        cancel_timer(timer)
         connections.abort()
         if is_late:
             raise FetchError(f"no complete response arrived within {seconds:g} seconds")

@@ -9,6 +9,7 @@ from itertools import chain
 from typing import Final
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from nuntwist.access.policy import Action
@@ -233,9 +234,7 @@ class RuleOperations(NodePart):
         rules = rules_of(database)
         for step in chain(self._scan(database, rules, rules.counting) if rules else (), [_DONE]):
             while self.journal.refusal is not None and self._is_current(database, job):
-                pause: Deferred[None] = Deferred()
-                self.scheduler.call_later(RETRY_SECONDS, pause.callback, None)
-                yield pause
+                yield deferLater(self.scheduler.clock, RETRY_SECONDS)
             if not self._is_current(database, job):
                 break
             if isinstance(step, tuple):

@@ -19,6 +19,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
+from nuntwist.base.clock import cancel_timer
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.base.metrics import NodeInfo
@@ -107,9 +108,8 @@ class Listening(NodePart):
 
     def stop(self) -> None:
         """Stop listening, and cancel the Deferred that the listener is waiting for."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        cancel_timer(self._timer)
+        self._timer = None
         if self._running is not None:
             self._running.cancel()
 

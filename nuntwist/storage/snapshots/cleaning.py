@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from nuntwist.base.clock import cancel_timer
 from nuntwist.commit.journal import Journal
 from nuntwist.commit.scheduler import Scheduler
 from nuntwist.database.database import StoredDatabase
@@ -37,8 +38,7 @@ async def wait_until_visible(journal: Journal, scheduler: Scheduler, index: int)
     except StorageUnavailable as error:
         raise CommandError(storage_unavailable(error)) from None
     finally:
-        if timer.active():
-            timer.cancel()
+        cancel_timer(timer)
 
 
 async def clean_log(

@@ -30,7 +30,7 @@ from twisted.internet.defer import Deferred, DeferredList, DeferredLock, fail, s
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.base.clock import IClock
+from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry, stamp_milliseconds
@@ -491,8 +491,7 @@ class Snapshotter(NodePart):
 
         def stop(result: _T) -> _T:
             self._waiting.pop(expire, None)
-            if waiting.active():
-                waiting.cancel()
+            cancel_timer(waiting)
             return result
 
         waiting = self._call_later(0.0 if self._exclusive_waiting else self._commit_timeout, expire)
