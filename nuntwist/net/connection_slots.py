@@ -34,6 +34,7 @@ from typing import Any, Final, NamedTuple
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import UNIX
+from nuntwist.database.prefixes import adjust_count
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.sessions.identity import SessionIdentity
 
@@ -198,9 +199,7 @@ class _Pool:
         self.count -= 1
         self.dequeue_idle(slot)
         if slot.is_limited:
-            self.by_address[slot.address] -= 1
-            if not self.by_address[slot.address]:
-                del self.by_address[slot.address]
+            adjust_count(self.by_address, slot.address, -1)
         if slot.rank is not SlotPriority.PROTECTED:
             before = self._weight(slot.address)
             _remove_from(self._evictable, (slot.address, slot.rank), slot)

@@ -189,8 +189,7 @@ class Arbitration:
 
     def _send_ready(self) -> Iterator[None]:
         while self._ready:
-            session = next(iter(self._ready))
-            del self._ready[session]
+            session, _ = self._ready.popitem(last=False)
             self._send(session)
             yield None
         self._is_sending = False
@@ -201,7 +200,7 @@ def _key_of(conflict: bytes) -> bytes:
     return conflict[len(CONFLICT_PREFIX) :].rpartition(b"_")[0]
 
 
-def _is_open(entry: LogEntry | None) -> bool:
+def _is_open(entry: LogEntry) -> bool:
     """Whether a conflict, given by its entry, is still unresolved."""
-    value = None if entry is None else entry[VALUE]
+    value = entry[VALUE]
     return value is not None and not value.startswith(RESOLVED)

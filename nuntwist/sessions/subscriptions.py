@@ -503,9 +503,7 @@ class Subscriptions:
                 self.suspect_guards.pop(self._shared_guards.pop(place), None)
         visitor = _visitor(database, session.watches.watched_as[database])
         if visitor is not None and name in session.watches.windows:
-            self._visitor_windows[visitor] -= 1
-            if not self._visitor_windows[visitor]:
-                del self._visitor_windows[visitor]
+            adjust_count(self._visitor_windows, visitor, -1)
 
     def unsubscribe_all(self, session: Session, database: StoredDatabase) -> None:
         """End all subscriptions of a session to one database."""

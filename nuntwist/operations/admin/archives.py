@@ -132,6 +132,5 @@ class Archives(NodePart):
 
     def _drop_restore(self, reason: Failure, number: int) -> None:
         self.restores.drop(number)
-        if reason.check(StorageUnavailable):
-            raise CommandError(storage_unavailable("the log failed"))
-        reason.raiseException()
+        reason.trap(StorageUnavailable)
+        raise CommandError(storage_unavailable("the log failed"))

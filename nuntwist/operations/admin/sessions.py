@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from itertools import count
+from itertools import count, islice
 from typing import Final
 from zlib import crc32
 
@@ -77,14 +77,11 @@ def _matches(session: Session, wanted: SessionFilter) -> bool:
 
 
 def _report(session: Session, number: int, since: float, is_self: bool) -> SessionReport:
+    database = session.identity.database
+    user = session.identity.principal.user
+    watched = session.watches.watching.get(database, ()) if database else ()
     names: list[str] = []
-    for name in (
-        session.watches.watching.get(session.identity.database, ())
-        if session.identity.database
-        else ()
-    ):
-        if len(names) == NAMED_WATCHES:
-            break
+    for name in islice(watched, NAMED_WATCHES):
         topic = session.watches.windows.get(name)
         names.append(shown(name if topic is None else topic.window.pattern))
     return SessionReport(
@@ -92,13 +89,9 @@ def _report(session: Session, number: int, since: float, is_self: bool) -> Sessi
         address=session.identity.peer,
         since=since,
         dialect="json" if session.speaks_json else "classic",
-        database=None
-        if session.identity.database is None
-        else shown(session.identity.database.name),
+        database=None if database is None else shown(database.name),
         standing=standing_of(session),
-        user=None
-        if session.identity.principal.user is None
-        else shown(session.identity.principal.user),
+        user=None if user is None else shown(user),
         watches=session.watches.count,
         watching=sorted(names),
         backlog=session.output.unsent,

@@ -22,6 +22,7 @@ from nuntwist.database.database import (
     StoredDatabase,
 )
 from nuntwist.errors import SHOWN, CommandError, NodeError, shorten
+from nuntwist.protocol.framing import is_text
 
 LARGEST: Final = 8 << 20
 """The limit for a key and its value together, in bytes."""
@@ -53,11 +54,8 @@ def check(key: bytes, value: bytes, version: int) -> None:
         shown = version if abs(version) < 1 << 64 else "a number of so many digits"
         raise WrongEntry(f"{shown} is not a version")
     for what, text in (("key", key), ("value", value)):
-        if not text.isascii():
-            try:
-                text.decode()
-            except UnicodeDecodeError:
-                raise WrongEntry(f"the {what} is not valid UTF-8") from None
+        if not text.isascii() and not is_text(text):
+            raise WrongEntry(f"the {what} is not valid UTF-8")
     if key.startswith(PERMISSION_PREFIX):
         try:
             check_list(value)

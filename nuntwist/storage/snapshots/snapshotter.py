@@ -247,8 +247,7 @@ class Snapshotter(NodePart):
     def _failed(self, reason: Failure) -> None:
         error = reason.value
         self._counters.snapshots_failed += 1
-        if not isinstance(error, StorageUnavailable):
-            reason.raiseException()
+        reason.trap(StorageUnavailable)
         if isinstance(error, NotCommitted):
             self._logger.warn(
                 "the snapshot was abandoned; the previous one and the log still hold all data:"
