@@ -68,25 +68,20 @@ class DiskStorage:
     ) -> None:
         self.files = files
         self.in_thread = in_thread
-        self._copy = copy
+        self.copy = copy
         self.snapshots: dict[int, Snapshot] = {}
         self.held: dict[int, SnapshotHeader] = {}
         self.dropped: set[str] = set()
         self.changing = DeferredLock()
         self._rng = random.SystemRandom() if rng is None else rng
 
-    @property
-    def copy(self) -> BucketCopy | None:
-        """The copy in S3; None if there is none."""
-        return self._copy
-
     # -- opening and reading -------------------------------------------------------------------
 
     def open(self) -> None:
         """Read the manifests."""
         try:
-            if self._copy is not None:
-                self._copy.open(manifest_name(ADMIN_ID) not in self.files.names())
+            if self.copy is not None:
+                self.copy.open(manifest_name(ADMIN_ID) not in self.files.names())
             numbers = [int(m[1]) for m in map(MANIFEST.fullmatch, self.files.names()) if m]
             self.snapshots = {number: self._manifest(number) for number in sorted(numbers)}
         except OSError as error:
@@ -181,13 +176,13 @@ class DiskStorage:
     @property
     def has_remote_copy(self) -> bool:
         """Whether :meth:`finish_round` uploads the snapshots."""
-        return self._copy is not None and self._copy.target is not None
+        return self.copy is not None and self.copy.target is not None
 
     def finish_round(self) -> Deferred[None]:
         """Upload the snapshots to S3, if S3 is configured and its copy is out of date."""
-        if self._copy is None:
+        if self.copy is None:
             return succeed(None)
-        return self.in_thread(self._copy.store, tuple(self.snapshots.values()))
+        return self.in_thread(self.copy.store, tuple(self.snapshots.values()))
 
     def drop(self, database_id: int) -> Deferred[None]:
         """Remove the snapshot of a database, in a thread; the manifest is removed first."""
@@ -230,13 +225,13 @@ class DiskStorage:
 
     def begin_stop(self, seconds: Callable[[], float]) -> None:
         """From now on, give up on a silent bucket. ``seconds`` returns the monotonic time."""
-        if self._copy is not None and self._copy.target is not None:
-            self._copy.target.begin_stop(seconds)
+        if self.copy is not None and self.copy.target is not None:
+            self.copy.target.begin_stop(seconds)
 
     def close(self) -> None:
         """Close the connections to S3. The storage keeps no local files open."""
-        if self._copy is not None:
-            self._copy.close()
+        if self.copy is not None:
+            self.copy.close()
 
 
 def _cannot_read(error: OSError) -> StartError:

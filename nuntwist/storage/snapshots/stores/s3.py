@@ -32,8 +32,8 @@ from twisted.logger import Logger
 
 from nuntwist.base.log_entry import ADMIN_ID
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
-from nuntwist.storage.backups.format import ArchiveReader
 from nuntwist.storage.data_directory import Files, replace_durably
+from nuntwist.storage.snapshots.stores.inspect import damage_of_part
 from nuntwist.storage.snapshots.stores.manifest import (
     KNOWN,
     NEWER,
@@ -370,10 +370,8 @@ class BucketCopy:
             fetched = source.get(part.name)
             if fetched is None:
                 raise CorruptData(uri, 0, "the manifest names it, but there is no such object")
-            reader = ArchiveReader(uri)
-            for _ in reader.blocks(fetched[0]):
-                pass
-            reader.finish(part.checksum)
+            if (damage := damage_of_part(part, uri, [fetched[0]])) is not None:
+                raise damage
             replace_durably(self.files, part.name, fetched[0])
 
         def write_manifest(snapshot: Snapshot) -> None:

@@ -79,9 +79,9 @@ def test_the_settings_select_the_s3_prefixes_to_read_from_and_write_to(
     created: Any = make_storage(setup(**S3, **given))
     assert isinstance(created, DiskStorage)
     if source is target is None:
-        assert created._copy is None
+        assert created.copy is None
         return
-    prefixes = (created._copy.source, created._copy.target)
+    prefixes = (created.copy.source, created.copy.target)
     assert [prefixe and prefixe.uri() for prefixe in prefixes] == [
         one and f"s3://bucket/{one}" for one in (source, target)
     ]
