@@ -242,8 +242,7 @@ class Certificates(Timer):
     def __init__(self, clock: IClock, peer_ca: str) -> None:
         super().__init__(clock, CHECK_SECONDS, self.check_expiry)
         self._peer_ca = peer_ca
-        self._listeners: list[tuple[str, ReloadableContext]] = []
-        self._settings: dict[ReloadableContext, str] = {}
+        self._listeners: list[tuple[str, ReloadableContext, str]] = []
         self._authority_expiry: float | None = None
 
     def check_authority(self) -> None:
@@ -258,15 +257,14 @@ class Certificates(Timer):
 
     def add(self, endpoint: str, context: ReloadableContext, setting: str) -> None:
         """Add the certificate of a listener, with the endpoint string and setting that name it."""
-        self._settings[context] = setting
-        self._listeners.append((endpoint, context))
+        self._listeners.append((endpoint, context, setting))
         self._check_listener(endpoint, context)
 
     def expiries(self) -> dict[str, float]:
         """Return, for each setting, the earliest expiry of its certificates in use, as Unix
         time."""
         found: dict[str, float] = {}
-        for context, setting in self._settings.items():
+        for _, context, setting in self._listeners:
             certificate = getattr(context.current, "certificate", None)
             if certificate is not None:
                 expiry = certificate.to_cryptography().not_valid_after_utc.timestamp()
@@ -279,7 +277,7 @@ class Certificates(Timer):
         """Read keys and certificates again, for new connections."""
         if not self._listeners:
             self._logger.info("SIGHUP reloads certificates; there are none")
-        for endpoint, context in self._listeners:
+        for endpoint, context, _ in self._listeners:
             try:
                 context.replace(read_context(endpoint))
                 self._logger.info("reloaded the certificate of {endpoint}", endpoint=endpoint)
@@ -294,7 +292,7 @@ class Certificates(Timer):
 
     def check_expiry(self) -> None:
         """Warn of all certificates that have expired, or soon will."""
-        for endpoint, context in self._listeners:
+        for endpoint, context, _ in self._listeners:
             self._check_listener(endpoint, context)
         try:
             self._check_authority()

@@ -255,10 +255,7 @@ class Access:
             self._rules_changed(database)
             for session in tuple(database.selected):
                 self._update_read_scope(session)
-            for user in {
-                session.watches.watched_as[database].user
-                for session in self._subscriptions.sessions_of(database)
-            }:
+            for user in self._watching_users(database):
                 self._end_watches(database, user)
         self._arbitration.send_again()
 
@@ -268,15 +265,16 @@ class Access:
         :param before: the database as it was before the full sync.
         """
         users = {session.identity.principal.user for session in database.selected}
-        users |= {
-            session.watches.watched_as[database].user
-            for session in self._subscriptions.sessions_of(database)
-        }
+        users |= self._watching_users(database)
         for user in (*users, SIGNED):
             key = SIGNED_OUT_PREFIX + (user or b"")
             value = database.value(key)
             if value is not None and value != before.value(key):
                 self._sign_out(database, user)
+
+    def _watching_users(self, database: StoredDatabase) -> set[bytes | None]:
+        sessions = self._subscriptions.sessions_of(database)
+        return {session.watches.watched_as[database].user for session in sessions}
 
     def _end_watches(self, database: StoredDatabase, user: bytes | None) -> None:
         """End the subscriptions that a user's permissions no longer allow. If ``user`` is None,
@@ -335,18 +333,20 @@ class Access:
     def _sign_out(self, database: StoredDatabase, user: bytes | None) -> None:
         """Close the sessions of a user, or all with a signed token if ``user`` is SIGNED. Admins
         are exempt."""
+
+        def is_signed_out(session: Session, principal: Principal) -> bool:
+            if session.identity.admin:
+                return False
+            return database in session.identity.tokens if user == SIGNED else principal.user == user
+
         for session in tuple(database.selected):
-            if not session.identity.admin and _is_signed_out(
-                session, database, session.identity.principal.user, user
-            ):
+            if is_signed_out(session, session.identity.principal):
                 self._counters.signed_out += 1
                 self._connections.revoke(session)
         for session in self._subscriptions.sessions_of(database):
             # This session watches keys of the database, but has since selected another one. So it
             # stays open, and loses only these watches.
-            if not session.identity.admin and _is_signed_out(
-                session, database, session.watches.watched_as[database].user, user
-            ):
+            if is_signed_out(session, session.watches.watched_as[database]):
                 for key in tuple(session.watches.watching[database]):
                     self._end_watch(database, session, key)
 
@@ -427,9 +427,3 @@ class Access:
         if session.identity.can_pause and session.output.held and self._batches.is_stalled:
             # The notice would wait behind a commit that may never come.
             session.abort("token expired")
-
-
-def _is_signed_out(
-    session: Session, database: StoredDatabase, has: bytes | None, user: bytes | None
-) -> bool:
-    return database in session.identity.tokens if user == SIGNED else has == user

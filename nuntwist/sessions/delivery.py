@@ -113,7 +113,6 @@ class Delivery:
         """
         others: list[Session] = []
         size = len(data)
-        self._counters.deliveries += len(sessions)
         for session in sessions:
             if session.output.dirty or not session.output.direct:
                 others.append(session)
@@ -124,7 +123,7 @@ class Delivery:
                 taken = 0
             if taken < size:
                 session.write(data[taken:])
-        self._counters.deliveries -= len(others)
+        self._counters.deliveries += len(sessions) - len(others)
         return others
 
     def send_batch(self, visible: int, last: int) -> None:

@@ -288,7 +288,8 @@ class CatchUp:
             if not is_stale and topic.last <= known:
                 continue
             if not has_room:
-                self._note_setback(session, behind, is_setback, now)
+                if is_setback:
+                    self._note_setback(session, behind, now)
                 return False
             if is_stale:
                 self._notifications.refresh(topic)
@@ -306,11 +307,7 @@ class CatchUp:
             has_room = not is_full and scheduler.seconds() <= deadline
         return True
 
-    def _note_setback(
-        self, session: Session, behind: _Behind, is_setback: bool, now: float
-    ) -> None:
-        if not is_setback:
-            return
+    def _note_setback(self, session: Session, behind: _Behind, now: float) -> None:
         if not behind.setbacks:
             behind.starved_at = now
         behind.setbacks += 1
