@@ -95,30 +95,21 @@ class Conflicts:
 
 
 class DecidedConflicts(Timer):
-    """On the primary, removes conflict keys some time after they were resolved.
-
-    :param retained: how long resolved conflicts are kept, in seconds.
-    """
+    """On the primary, removes conflict keys ``RESOLVED_SECONDS`` after they were resolved."""
 
     def __init__(
-        self,
-        writer: Writer,
-        journal: Journal,
-        catalogue: Catalogue,
-        clock: IClock,
-        retained: float = RESOLVED_SECONDS,
+        self, writer: Writer, journal: Journal, catalogue: Catalogue, clock: IClock
     ) -> None:
         super().__init__(clock, CHECK_SECONDS, self._remove)
         self._writer = writer
         self._journal = journal
         self._catalogue = catalogue
-        self._saved = retained
 
     def _remove(self) -> None:
         if self._journal.refusal is not None:
             return
         left = AT_ONCE
-        before = (self._clock.wall() - self._saved) * 1000.0
+        before = (self._clock.wall() - RESOLVED_SECONDS) * 1000.0
         for database in tuple(self._catalogue.by_id.values()):
             for key in tuple(islice(database.resolved, left)):
                 if _milliseconds(database, key) >= before:

@@ -61,7 +61,7 @@ class SnapshotChecks(Timer):
         self, storage: DiskStorage, oplog: IOplog, counters: Counters, clock: IClock
     ) -> None:
         super().__init__(
-            clock, LIST_SECONDS, lambda: Deferred.fromCoroutine(self._tick(clock)), now=True
+            clock, LIST_SECONDS, lambda: Deferred.fromCoroutine(self._tick()), now=True
         )
         self.damaged: set[int] = set()
         self._storage = storage
@@ -114,13 +114,13 @@ class SnapshotChecks(Timer):
         except OSError as error:
             self._not_verified(error)
 
-    async def _tick(self, clock: IClock) -> None:
+    async def _tick(self) -> None:
         await self.list_files()
-        if clock.seconds() < self._due:
+        if self._clock.seconds() < self._due:
             return
         bucket = self._bucket()
         failures = self._counters.snapshot_checks_failed
-        self._due = clock.seconds() + VERIFY_SECONDS
+        self._due = self._clock.seconds() + VERIFY_SECONDS
         try:
             await self._verify(bucket=None, is_wanted=lambda: self._loop.running)
             if bucket is None:
@@ -129,10 +129,10 @@ class SnapshotChecks(Timer):
             # Record only a verification that found no damage. The node may exit before a repair,
             # and the next start must then verify again.
             if self._loop.running and failures == self._counters.snapshot_checks_failed:
-                now = b"%d\n" % clock.wall()
+                now = b"%d\n" % self._clock.wall()
                 await self._storage.in_thread(replace_durably, self._storage.files, VERIFIED, now)
         except (OSError, StorageUnavailable) as error:
-            self._due = clock.seconds() + RETRY_SECONDS
+            self._due = self._clock.seconds() + RETRY_SECONDS
             if self._loop.running:
                 self._not_verified(error)
 

@@ -13,9 +13,14 @@ from nuntwist.testing import MemoryNode
 from tests.support.memory_sets.memory_set import MemorySet
 
 
-def removing(node: Any, clock: Any, retained: float = 600.0) -> DecidedConflicts:
-    """Start the service that removes a node's resolved conflicts after ``retained`` seconds."""
-    decided = DecidedConflicts(node.writer, node.journal, node.catalogue, clock, retained)
+@pytest.fixture(autouse=True)
+def short_retention(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(conflicts, "RESOLVED_SECONDS", 600.0)
+
+
+def removing(node: Any, clock: Any) -> DecidedConflicts:
+    """Start the service that removes a node's resolved conflicts."""
+    decided = DecidedConflicts(node.writer, node.journal, node.catalogue, clock)
     decided.startService()
     return decided
 
@@ -79,16 +84,20 @@ def test_the_check_stops_at_the_first_recent_conflict(monkeypatch: pytest.Monkey
     database.sort_by_age()
     look_up = Mock(wraps=conflicts._milliseconds)
     monkeypatch.setattr(conflicts, "_milliseconds", look_up)
-    removing(node.node, node.clock, retained=450.0)
+    monkeypatch.setattr(conflicts, "RESOLVED_SECONDS", 450.0)
+    removing(node.node, node.clock)
     node.clock.advance(1.0)
     assert list(database.resolved) == recent
     assert look_up.call_count == 2
 
 
-def test_the_removal_of_resolved_conflicts_reaches_all_replicas() -> None:
+def test_the_removal_of_resolved_conflicts_reaches_all_replicas(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(conflicts, "RESOLVED_SECONDS", 5.0)
     nodes = MemorySet()
     nodes.run(2.0)
-    decided = [removing(node.node, nodes.clock, 5.0) for node in nodes.nodes.values()]
+    decided = [removing(node.node, nodes.clock) for node in nodes.nodes.values()]
     client = nodes.nodes[1].admin("create-db d t arbiter", "use-db d t", "set k 1")
     nodes.run(0.5)
     arbiter = nodes.nodes[3].ws()
