@@ -17,6 +17,7 @@ The first bytes identify the protocol:
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred
@@ -258,6 +259,7 @@ class TcpProtocol(ClientConnection, Protocol):
             self._policy.closing.close(self.transport)
 
 
+@dataclass(eq=False, repr=False)
 class TcpFactory(Factory):
     """Creates the protocol of each TCP connection.
 
@@ -269,18 +271,11 @@ class TcpFactory(Factory):
 
     noisy = False
 
-    def __init__(
-        self,
-        pipeline: Pipeline,
-        policy: ConnectionPolicy,
-        peers: Callable[[], IProtocol | None] | None = None,
-        certified: bool = False,
-    ) -> None:
-        self.pipeline = pipeline
-        self.policy = policy
-        self.peers = peers
-        self.certified = certified
-        self.clients: dict[TcpProtocol, None] = {}
+    pipeline: Pipeline
+    policy: ConnectionPolicy
+    peers: Callable[[], IProtocol | None] | None = None
+    certified: bool = False
+    clients: dict[TcpProtocol, None] = field(default_factory=dict)
 
     def buildProtocol(self, addr: Any) -> TcpProtocol:
         return TcpProtocol(self)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from twisted.internet.interfaces import IDelayedCall
@@ -37,29 +38,24 @@ MAX_WAIT: Final = 60.0
 while the timer waits, so the time is checked at least this often."""
 
 
+@dataclass(eq=False, repr=False)
 class Expiry(NodePart):
     """Removes the keys whose TTL has expired, and the ephemeral keys of sessions that have
     ended."""
 
-    def __init__(
-        self,
-        feed: Feed,
-        writer: Writer,
-        journal: Journal,
-        scheduler: Scheduler,
-        catalogue: Catalogue,
-        clock: IClock,
-    ) -> None:
-        self._writer = writer
-        self._journal = journal
-        self._scheduler = scheduler
-        self._catalogue = catalogue
-        self._clock = clock
-        self._heap: list[tuple[int, int, bytes]] = []
-        self._timer: IDelayedCall | None = None
-        self._is_running = False
-        self._has_stopped = False
-        feed.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
+    _feed: Feed
+    _writer: Writer
+    _journal: Journal
+    _scheduler: Scheduler
+    _catalogue: Catalogue
+    _clock: IClock
+    _heap: list[tuple[int, int, bytes]] = field(default_factory=list)
+    _timer: IDelayedCall | None = None
+    _is_running: bool = False
+    _has_stopped: bool = False
+
+    def __post_init__(self) -> None:
+        self._feed.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
 
     def become_primary(self) -> None:
         """Rebuild the heap of expiry times; called when this node becomes the primary."""

@@ -13,6 +13,7 @@ So a wall clock that jumps ahead drops responses early, but lets no write run tw
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from itertools import islice, takewhile
 from typing import Final
 
@@ -38,30 +39,23 @@ KEEP_SECONDS: Final = 3_600.0
 """The seconds after a session's last write for which its responses are kept for retries."""
 
 
+@dataclass(eq=False, repr=False)
 class ResponseExpiry(NodePart):
     """On the primary, drops the responses that were saved for retried writes once they are too old
     to be needed."""
 
-    def __init__(
-        self,
-        state: StateMachine,
-        journal: Journal,
-        scheduler: Scheduler,
-        catalogue: Catalogue,
-        counters: Counters,
-        clock: IClock,
-        table: IdempotencyTable,
-    ) -> None:
-        self._table = table
-        self._state = state
-        self._journal = journal
-        self._scheduler = scheduler
-        self._catalogue = catalogue
-        self._counters = counters
-        self._clock = clock
-        self._timer: IDelayedCall | None = None  # This stays set while the check is running.
-        self._has_stopped = False
-        state.feed.of_keys.append((SESSION_PREFIX, self._on_saved))
+    _state: StateMachine
+    _journal: Journal
+    _scheduler: Scheduler
+    _catalogue: Catalogue
+    _counters: Counters
+    _clock: IClock
+    _table: IdempotencyTable
+    _timer: IDelayedCall | None = None  # This stays set while the check is running.
+    _has_stopped: bool = False
+
+    def __post_init__(self) -> None:
+        self._state.feed.of_keys.append((SESSION_PREFIX, self._on_saved))
 
     def become_primary(self) -> None:
         """Schedule a check for expired responses, if any responses are saved for retries. Called

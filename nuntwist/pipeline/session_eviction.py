@@ -19,6 +19,7 @@ horizon, the table knows whether the write has run. No clock is involved.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
@@ -52,26 +53,20 @@ _FULL_TABLE_OF_1_4: Final = 100_000
 _FULL_VISITOR_OF_1_4: Final = 16
 
 
+@dataclass(eq=False, repr=False)
 class SessionEviction:
     """Keeps the idempotency tables within their limits. Only the primary calls it.
 
-    :param unlogged: the responses that only this node has, by database id and session key.
+    :param _unlogged: the responses that only this node has, by database id and session key.
     """
 
     _logger = Logger()
 
-    def __init__(
-        self,
-        state: StateMachine,
-        catalogue: Catalogue,
-        counters: Counters,
-        unlogged: Recent[tuple[int, bytes], SavedResponses],
-    ) -> None:
-        self._state = state
-        self._catalogue = catalogue
-        self._counters = counters
-        self._unlogged = unlogged
-        self._has_warned = False
+    _state: StateMachine
+    _catalogue: Catalogue
+    _counters: Counters
+    _unlogged: Recent[tuple[int, bytes], SavedResponses]
+    _has_warned: bool = False
 
     def make_room(self, database: StoredDatabase, key: bytes) -> None:
         """Evict the least recently used sessions if storing the session ``key`` has exceeded a

@@ -19,6 +19,7 @@ import platform
 import shutil
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate
 from typing import Any, Final
@@ -63,6 +64,7 @@ ANY_ORIGIN: Final = (b"access-control-allow-origin", b"*")
 GET_ONLY: Final = b"this path takes GET and HEAD; POST commands to /\n"
 
 
+@dataclass(eq=False, repr=False)
 class Monitoring(Resource):
     """Serves ``/metrics``, ``/healthz`` and ``/readyz``. When it is the root resource of a port, it
     serves them to every client.
@@ -82,30 +84,20 @@ class Monitoring(Resource):
 
     isLeaf = True
 
-    def __init__(
-        self,
-        replica_set: Callable[[], ReplicaSet],
-        catalogue: Catalogue,
-        lines: TcpFactory,
-        frames: WebSocketFactory,
-        links: Callable[[], Sequence[LinksReport]] = tuple,
-        host: Callable[[], Iterable[Metric]] = tuple,
-        jobs: Callable[[], Sequence[JobSummary]] = tuple,
-        why_not_ready: Callable[[], str | None] = lambda: None,
-        public_id: str = "",
-    ) -> None:
+    replica_set: Callable[[], ReplicaSet]
+    catalogue: Catalogue
+    lines: TcpFactory
+    frames: WebSocketFactory
+    links: Callable[[], Sequence[LinksReport]] = tuple
+    host: Callable[[], Iterable[Metric]] = tuple
+    jobs: Callable[[], Sequence[JobSummary]] = tuple
+    why_not_ready: Callable[[], str | None] = lambda: None
+    public_id: str = ""
+
+    def __post_init__(self) -> None:
         super().__init__()
-        self.host = host
-        self.replica_set = replica_set
-        self.catalogue = catalogue
-        self.lines = lines
-        self.frames = frames
-        self.links = links
-        self.jobs = jobs
-        self.public_id = public_id
-        self._why_not_ready = why_not_ready
-        self.pipeline = lines.pipeline
-        self.policy = lines.policy
+        self.pipeline = self.lines.pipeline
+        self.policy = self.lines.policy
         self.is_main_silent = False
         self.gather: Callable[[], Deferred[bytes]] | None = None
         self.by_path = dict.fromkeys(ROUTES, partial(self.render, only_local=True))
@@ -144,7 +136,7 @@ class Monitoring(Resource):
             return 503, MAIN_SILENT, headers
         if path == b"/healthz":
             return 200, b"ok\n", headers
-        if reason := self._why_not_ready():
+        if reason := self.why_not_ready():
             return 503, f"not ready: {reason}\n".encode(), headers
         obstacle = self.replica_set().obstacle()
         if obstacle is not None and not obstacle.is_ready:

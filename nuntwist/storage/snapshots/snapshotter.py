@@ -22,7 +22,7 @@ previous snapshot and the log still hold all data.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -75,42 +75,35 @@ class NotCommitted(StorageUnavailable):
     them."""
 
 
+@dataclass(eq=False, repr=False)
 class Snapshotter(NodePart):
     """Takes the snapshots of a node, in rounds over its databases. Only one round runs at a time.
 
-    :param commit: appends the current batch of writes to the log.
+    :param _commit: appends the current batch of writes to the log.
     :ivar checks: finds damaged snapshots; None for the storage of a plugin.
     """
 
     _logger = Logger()
 
-    def __init__(
-        self,
-        catalogue: Catalogue,
-        storage: IStorage,
-        journal: Journal,
-        scheduler: Scheduler,
-        commit: Callable[[], None],
-        limits: Limits,
-        counters: Counters,
-        clock: IClock,
-    ) -> None:
-        self._call_later = scheduler.call_later
-        self._commit_timeout = limits.snapshot_commit
+    _catalogue: Catalogue
+    _storage: IStorage
+    _journal: Journal
+    _scheduler: Scheduler
+    _commit: Callable[[], None]
+    _limits: Limits
+    _counters: Counters
+    _clock: IClock
+
+    def __post_init__(self) -> None:
+        self._commit_timeout = self._limits.snapshot_commit
         self._exclusive_waiting = 0
         self._waiting: dict[Callable[[], None], None] = {}
-        self._catalogue = catalogue
-        self._storage = storage
-        self._journal = journal
-        self._scheduler = scheduler
-        self._commit = commit
-        self._limits = limits
-        self._counters = counters
         self._lock = DeferredLock()
         self._taken_at = 0
         self.checks: SnapshotChecks | None = None
-        if isinstance(storage, DiskStorage):
-            self.checks = SnapshotChecks(storage, journal.oplog, counters, clock)
+        if isinstance(self._storage, DiskStorage):
+            oplog = self._journal.oplog
+            self.checks = SnapshotChecks(self._storage, oplog, self._counters, self._clock)
 
     # -- starting a round --------------------------------------------------------------------
 
@@ -493,6 +486,7 @@ class Snapshotter(NodePart):
             cancel_timer(waiting)
             return result
 
-        waiting = self._call_later(0.0 if self._exclusive_waiting else self._commit_timeout, expire)
+        timeout = 0.0 if self._exclusive_waiting else self._commit_timeout
+        waiting = self._scheduler.call_later(timeout, expire)
         self._waiting[expire] = None
         return settled.addBoth(stop)
