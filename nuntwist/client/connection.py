@@ -42,6 +42,7 @@ from nuntwist.client.health import (
     BalancerWatchdog,
     CancellableCall,
     HealthCheck,
+    OneShotTimer,
     OutageWatchdog,
     ResponseWatchdog,
     RestartDetector,
@@ -289,8 +290,8 @@ class ReconnectingSession:
         self._is_ready = False  # Whether a login has succeeded on this WebSocket.
         self._is_logging_in = False
         self._has_logged_in = False  # Whether a login has ever succeeded.
-        self._timer: CancellableCall | None = None
-        self._slow_open: CancellableCall | None = None  # Starts the health check.
+        self._timer = OneShotTimer(host.call_later)
+        self._slow_open = OneShotTimer(host.call_later)  # Starts the health check.
         self._balancer = BalancerWatchdog(
             host, websocket_url(settings.urls[0]), self._rng, self._ping, self._redial
         )
@@ -299,9 +300,7 @@ class ReconnectingSession:
         # When the retry token was last renewed, or a probe was sent to renew it.
         self._renewed_at = 0.0
         self._is_alive = False  # Whether the node has passed the health check of this attempt.
-        self._pause: CancellableCall | None = (
-            None  # The timer that resumes writes after a rate limit.
-        )
+        self._pause = OneShotTimer(host.call_later)  # Resumes writes after a rate limit.
         self._first_reply: Reply | None = None
         self._ahead_ms = 0.0  # The time of the node minus that of this machine.
         self._new_keys = NewKeys(self.now, self._rng)
@@ -441,20 +440,19 @@ class ReconnectingSession:
         """Hold the writes back for some time; 0 ends a pause."""
 
         def resume() -> None:
-            self._pause = None
             self.requests.is_paused = False
             self._send_waiting()
 
-        if self._pause is not None:
-            self._pause.cancel()
-        self._pause = self._host.call_later(seconds, resume) if seconds else None
-        self.requests.is_paused = self._pause is not None
+        self._pause.cancel()
+        if seconds:
+            self._pause.start(seconds, resume)
+        self.requests.is_paused = self._pause.is_running
 
     # -- events from the I/O layer (Host) ------------------------------------------------------
 
     def opened(self) -> None:
         """Called when the WebSocket is open."""
-        self._cancel_slow_open()
+        self._slow_open.cancel()
         self._balancer.opened()
         self._is_open = True
         self._unreachable = 0
@@ -532,7 +530,7 @@ class ReconnectingSession:
         # at the same moment.
         longest = min(limit, FIRST_DELAY * 2 ** min(self._failures, 16))
         self._failures += 1
-        self._timer = self._host.call_later(least + self._rng.random() * longest, self._open)
+        self._timer.start(least + self._rng.random() * longest, self._open)
         if self.status != "offline" and self._first_reply is None and self.settings.logs:
             _logger.warning("no connection to %s; trying again", self.problem)
         self.requests.lost(self.problem)
@@ -626,7 +624,6 @@ class ReconnectingSession:
     def _open(self) -> None:
         """Get a token, and then open a WebSocket. In the other order, a slow ``get_token`` would
         use up the time that the node allows for the login."""
-        self._timer = None
         self._restart.stop()
         urls = self.settings.urls
         self._url = urls[self._attempts % len(urls)]
@@ -651,12 +648,12 @@ class ReconnectingSession:
         self._token_error = token_error
         self._needs_token = False
         urls = self.settings.urls
-        self._timer = self._host.call_later(TICK_SECONDS, self._tick)
+        self._timer.start(TICK_SECONDS, self._tick)
         if len(urls) == 1:
             self._balancer.start()
         else:
             self._watchdog = self._new_watchdog()
-            self._slow_open = self._host.call_later(SLOW_OPEN_SECONDS, self._check_health)
+            self._slow_open.start(SLOW_OPEN_SECONDS, self._check_health)
         self._attempts += 1
         # The node ignores the query string; a proxy can use it to route to a replica set.
         database = quote(self.settings.database, safe="", errors="replace")
@@ -680,7 +677,6 @@ class ReconnectingSession:
             self.state.probe()
 
     def _check_health(self) -> None:
-        self._slow_open = None
         url = websocket_url(self._url)
         self._host.check_health(url, HealthCheck(url, partial(self._note_alive, self._generation)))
 
@@ -688,13 +684,8 @@ class ReconnectingSession:
         if generation == self._generation:
             self._is_alive = True
 
-    def _cancel_slow_open(self) -> None:
-        if self._slow_open is not None:
-            self._slow_open.cancel()
-            self._slow_open = None
-
     def _tick(self) -> None:
-        self._timer = self._host.call_later(TICK_SECONDS, self._tick)
+        self._timer.start(TICK_SECONDS, self._tick)
         self._quiet_ticks += 1
         if self._quiet_ticks >= self._timeout_ticks():
             self.lost("it does not respond")
@@ -813,10 +804,8 @@ class ReconnectingSession:
                 _logger.exception("on_status has failed")
 
     def _disconnect(self, is_final: bool) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        self._cancel_slow_open()
+        self._timer.cancel()
+        self._slow_open.cancel()
         self._watchdog.stop()
         self._stop_outage_watchdog()
         self._restart.stop()

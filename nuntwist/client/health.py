@@ -95,6 +95,34 @@ class CancellableCall(Protocol):
         """Cancel the call. The client never cancels a timer that has fired."""
 
 
+class OneShotTimer:
+    """Holds at most one call that is due later."""
+
+    def __init__(self, call_later: Callable[[float, Callable[[], None]], CancellableCall]) -> None:
+        self._call_later = call_later
+        self._call: CancellableCall | None = None
+
+    @property
+    def is_running(self) -> bool:
+        """Whether a call is pending."""
+        return self._call is not None
+
+    def start(self, seconds: float, function: Callable[[], None]) -> None:
+        """Call a function after some time, in place of any pending call."""
+        self.cancel()
+        self._call = self._call_later(seconds, partial(self._fire, function))
+
+    def cancel(self) -> None:
+        """Cancel the pending call, if there is one."""
+        if self._call is not None:
+            self._call.cancel()
+            self._call = None
+
+    def _fire(self, function: Callable[[], None]) -> None:
+        self._call = None
+        function()
+
+
 class HealthHost(Protocol):
     """The I/O and the timers that a watchdog needs from asyncio or Twisted."""
 
@@ -118,7 +146,7 @@ class RestartDetector:
     def __init__(self, host: HealthHost, on_restart: Callable[[], None]) -> None:
         self._host = host
         self._on_restart = on_restart
-        self._timer: CancellableCall | None = None
+        self._timer = OneShotTimer(host.call_later)
 
     def start(self, url: str) -> None:
         """Check the node with this WebSocket address until it responds."""
@@ -126,17 +154,15 @@ class RestartDetector:
 
     def stop(self) -> None:
         """Send no further checks, and ignore those in flight."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
 
     def _check(self, url: str, was_down: bool) -> None:
         check_again = partial(self._check, url, was_down=True)
-        self._timer = self._host.call_later(RESTART_CHECK_SECONDS, check_again)
+        self._timer.start(RESTART_CHECK_SECONDS, check_again)
         self._host.check_health(url, HealthCheck(url, partial(self._on_alive, was_down)))
 
     def _on_alive(self, was_down: bool, _node: str) -> None:
-        is_running = self._timer is not None
+        is_running = self._timer.is_running
         self.stop()
         if is_running and was_down:
             self._on_restart()
@@ -163,7 +189,7 @@ class ResponseWatchdog:
         self._move = move
         self._in_flight = 0  # This includes the requests that the program has abandoned.
         self._silent_ticks = 0  # This is negative during a cooldown.
-        self._timer: CancellableCall | None = None
+        self._timer = OneShotTimer(host.call_later)
 
     def sent(self) -> None:
         """Record that a request was sent."""
@@ -179,16 +205,13 @@ class ResponseWatchdog:
         """Stop for good, because the WebSocket is closed."""
         self._others = []
         self._silent_ticks = 0
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
 
     def _schedule(self) -> None:
-        if self._timer is None and self._others:
-            self._timer = self._host.call_later(WATCHDOG_SECONDS, self._tick)
+        if not self._timer.is_running and self._others:
+            self._timer.start(WATCHDOG_SECONDS, self._tick)
 
     def _tick(self) -> None:
-        self._timer = None
         if self._in_flight <= 0 and self._silent_ticks >= 0:
             return
         self._schedule()
@@ -244,7 +267,7 @@ class BalancerWatchdog:
         self._round = 0  # Incremented whenever the checks in flight become obsolete.
         self._checks = 0  # The checks that were sent in this round.
         self._is_other_ready = False
-        self._timer: CancellableCall | None = None
+        self._timer = OneShotTimer(host.call_later)
 
     def start(self) -> None:
         """Record that a WebSocket begins to open."""
@@ -294,35 +317,27 @@ class BalancerWatchdog:
         self._round += 1
         self._checks = 0
         self._is_other_ready = False
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
         if self._is_standalone or not self._is_running:
             return
         if self._opening_since is not None:
-            self._after(cooldown + self._open_seconds * OPEN_GROWTH**self._moves, self._check)
+            patience = self._open_seconds * OPEN_GROWTH**self._moves
+            self._timer.start(cooldown + patience, self._check)
         elif self._in_flight > 0:
             # A long response on a slow network looks like silence, so each move doubles the time.
             patience = WATCHDOG_SECONDS * (1 + self._rng.random()) * 2**self._moves
-            self._after(cooldown + min(HEALTH_SECONDS, patience), self._suspect)
+            self._timer.start(cooldown + min(HEALTH_SECONDS, patience), self._suspect)
         else:
-            self._after(OVERDUE_SECONDS, self._ping)
-
-    def _after(self, seconds: float, step: Callable[[], None]) -> None:
-        def run() -> None:
-            self._timer = None
-            step()
-
-        self._timer = self._host.call_later(seconds, run)
+            self._timer.start(OVERDUE_SECONDS, self._ping)
 
     def _suspect(self) -> None:
-        self._after(PING_SECONDS, self._check)
+        self._timer.start(PING_SECONDS, self._check)
         self._ping()
 
     def _check(self) -> None:
         # A check may be routed to the lost node, so the next one does not wait for it.
         gap = min(WATCHDOG_SECONDS, FIRST_GAP_SECONDS * GAP_GROWTH**self._checks)
-        self._after(gap, self._check)
+        self._timer.start(gap, self._check)
         self._checks += 1
         if not self._move_if_due():
             check = HealthCheck(self._url, partial(self._on_ready, self._round), "readyz")
@@ -363,7 +378,7 @@ class OutageWatchdog:
         self._spread = 0.0
         self._confirmations = 0  # The checks that are left for a node that was ready.
         self._is_stopped = False
-        self._timer: CancellableCall | None = None
+        self._timer = OneShotTimer(host.call_later)
 
     def spread_over(self, seconds: float) -> None:
         """Check at random times within these seconds, which the node chooses for its crowd."""
@@ -374,22 +389,15 @@ class OutageWatchdog:
     def stop(self) -> None:
         """Stop for good, because the pause has ended or the WebSocket is closed."""
         self._is_stopped = True
-        self._cancel_timer()
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
 
     def _schedule(self, seconds: float, url: str) -> None:
-        self._cancel_timer()
-        self._timer = self._host.call_later(seconds, partial(self._check, url))
+        self._timer.start(seconds, partial(self._check, url))
 
     def _schedule_search(self) -> None:
         self._schedule(PING_SECONDS + self._rng.random() * self._spread, next(self._urls))
 
     def _check(self, url: str) -> None:
-        self._timer = None
         on_ready = partial(self._on_ready, url, self._confirmations > 0)
         self._confirmations = max(0, self._confirmations - 1)
         if self._confirmations:

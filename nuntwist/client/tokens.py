@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from nuntwist.client.errors import NuntwistError, Unauthorized, Unavailable
-from nuntwist.client.health import CancellableCall, HealthHost
+from nuntwist.client.health import HealthHost, OneShotTimer
 from nuntwist.client.requests import Reply
 
 FETCH_SECONDS: Final = 35.0
@@ -53,7 +53,7 @@ class TokenSource:
         self._log_in = log_in
         self._fetched_at: float | None = None  # None once a login has used the token.
         self._generation = 0  # Incremented whenever the call in flight becomes obsolete.
-        self._timer: CancellableCall | None = None
+        self._timer = OneShotTimer(host.call_later)
         self._expiring: str | None = None  # The token that is being renewed.
         self._expires = 0.0
         self._back_off = FIRST_RENEWAL_DELAY
@@ -107,9 +107,7 @@ class TokenSource:
     def cancel(self) -> None:
         """Abandon the call in flight, and any further attempts to renew."""
         self._generation += 1
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._timer.cancel()
 
     def _has_unused_token(self) -> bool:
         if self._fetched_at is None:
@@ -129,8 +127,7 @@ class TokenSource:
 
     def _after(self, seconds: float, step: Callable[[], None]) -> None:
         def run() -> None:
-            self._timer = None
             self.cancel()
             step()
 
-        self._timer = self._host.call_later(seconds, run)
+        self._timer.start(seconds, run)

@@ -11,7 +11,7 @@ import h11
 from msgspec import MsgspecError, Struct, json
 
 from nuntwist.client.errors import NuntwistError, Timeout, Unavailable, error_of
-from nuntwist.client.health import CancellableCall
+from nuntwist.client.health import CancellableCall, OneShotTimer
 from nuntwist.client.requests import Reply
 
 IDLE_SECONDS: Final = 2.0
@@ -101,7 +101,7 @@ class ChunkConnection:
         self._parser = h11.Connection(h11.CLIENT)
         self._write: Callable[[bytes], object] | None = None
         self._abort: Callable[[], object] | None = None
-        self._idle_timer: CancellableCall | None = None
+        self._idle_timer = OneShotTimer(host.call_later)
         self._request = ChunkRequest("", 0)
         self._reply: Reply | None = None
         self._status = 0
@@ -110,11 +110,11 @@ class ChunkConnection:
     @property
     def is_idle(self) -> bool:
         """Whether the connection waits for its next request."""
-        return self._idle_timer is not None
+        return self._idle_timer.is_running
 
     def send(self, request: ChunkRequest, reply: Reply) -> None:
         """Send a request, after connecting if this is the first one."""
-        self._cancel_idle_timer()
+        self._idle_timer.cancel()
         self._request = request
         self._reply = reply
         if self._write is None:
@@ -168,7 +168,7 @@ class ChunkConnection:
         self._body.clear()
         if self._parser.our_state is self._parser.their_state is h11.DONE:
             self._parser.start_next_cycle()
-            self._idle_timer = self._host.call_later(IDLE_SECONDS, self._expire)
+            self._idle_timer.start(IDLE_SECONDS, self.close)
         else:
             self.close()
         reply(outcome)
@@ -183,20 +183,11 @@ class ChunkConnection:
     def close(self) -> None:
         """Close the connection, and forget its request."""
         self._reply = None
-        self._cancel_idle_timer()
+        self._idle_timer.cancel()
         self._on_close(self)
         abort, self._abort = self._abort, None
         if abort is not None:
             abort()
-
-    def _expire(self) -> None:
-        self._idle_timer = None
-        self.close()
-
-    def _cancel_idle_timer(self) -> None:
-        if self._idle_timer is not None:
-            self._idle_timer.cancel()
-            self._idle_timer = None
 
 
 def _outcome_of(request: ChunkRequest, status: int, body: bytes) -> ChunkResponse | NuntwistError:
