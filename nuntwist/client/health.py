@@ -76,6 +76,10 @@ class HealthCheck:
         self._on_success = on_success
         self._response = b""
 
+    def opened(self, write: Callable[[bytes], object]) -> None:
+        """Send the request on a new connection."""
+        write(self.request)
+
     def receive(self, data: bytes) -> bool:
         """Process a part of the response, and return whether the check is complete."""
         self._response += data

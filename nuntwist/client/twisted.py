@@ -306,19 +306,20 @@ class _Driver:
         return endpoint
 
     def check_health(self, url: str, check: HealthCheck) -> None:
-        endpoint = self._endpoint(url)
-        checking: Deferred[Any] = connectProtocol(endpoint, _HealthProtocol(check))
-        checking.addCallback(lambda protocol: protocol.closed)
+        checking = self._run_http(url, _HttpProtocol(check.opened, check.receive))
         self._health_checks.add(checking)
         checking.addTimeout(HEALTH_SECONDS, self._reactor)
         # The connection treats a failed health check like one without a response.
         checking.addBoth(lambda _: self._health_checks.discard(checking))
 
     def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
-        running: Deferred[Any] = connectProtocol(self._endpoint(url), _HttpProtocol(http))
-        running.addCallback(lambda protocol: protocol.closed)
+        running = self._run_http(url, _HttpProtocol(http.opened, http.received))
         running.addErrback(lambda failure: http.lost(_reason(failure)))
         return running.cancel
+
+    def _run_http(self, url: str, protocol: _HttpProtocol) -> Deferred[None]:
+        connecting: Deferred[Any] = connectProtocol(self._endpoint(url), protocol)
+        return connecting.addCallback(lambda _: protocol.closed)
 
     def send(self, message: bytes) -> None:
         if self._socket is not None:
@@ -345,49 +346,29 @@ class _Driver:
         maybeDeferred(get_token).addErrback(lambda failure: failure.value).addCallback(reply)
 
 
-class _HealthProtocol(Protocol):
-    """Sends one HTTP health check request to a node, and reads the response.
-
-    :ivar closed: fires when the connection is closed; cancel it to close the connection.
-    """
-
-    transport: Any
-
-    def __init__(self, check: HealthCheck) -> None:
-        self._check = check
-        self.closed: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
-
-    def connectionMade(self) -> None:
-        self.transport.write(self._check.request)
-
-    def dataReceived(self, data: bytes) -> None:
-        if self._check.receive(data):
-            self.transport.abortConnection()
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        if not self.closed.called:
-            self.closed.callback(None)
-
-
 class _HttpProtocol(Protocol):
-    """Carries the bytes of an ``ChunkConnection``.
+    """Carries the bytes of a ``HealthCheck`` or of a ``ChunkConnection``.
 
+    :param opened: called with the function that sends bytes.
+    :param receive: called with the bytes that arrive; a true result closes the connection.
     :ivar closed: fails when the connection is closed; cancel it to close the connection.
     """
 
     transport: Any
 
-    def __init__(self, http: ChunkConnection) -> None:
-        self._http = http
+    def __init__(self, opened: Callable[..., None], receive: Callable[[bytes], object]) -> None:
+        self._opened = opened
+        self._receive = receive
         self.closed: Deferred[None] = Deferred(lambda _: self.transport.abortConnection())
 
     def connectionMade(self) -> None:
         # Nagle's algorithm would delay the end of each chunk.
         self.transport.setTcpNoDelay(True)
-        self._http.opened(self.transport.write)
+        self._opened(self.transport.write)
 
     def dataReceived(self, data: bytes) -> None:
-        self._http.received(data)
+        if self._receive(data):
+            self.transport.abortConnection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if not self.closed.called:
