@@ -205,8 +205,7 @@ class Admin:
         :raise NotFound: if there is no such database, or there are no rules to use.
         :raise Invalid: if ``rules`` are wrong.
         """
-        params = {} if rules is None else {"text": rules}
-        response = await self._call(database, "check_values", RequestKind.READ, **params)
+        response = await self._call(database, "check_values", RequestKind.READ, text=rules)
         return InvalidValues(response.invalid, response.examples or {})
 
     async def functions(self, database: str) -> list[dict[str, Any]]:
@@ -223,9 +222,7 @@ class Admin:
         :return: each job has ``id``, ``name``, ``state``, ``due`` (milliseconds since 1970),
             ``attempts``, ``error``, ``key``, ``cron``, ``repeats`` and ``args`` (JSON text).
         """
-        params: dict[str, object] = {"state": state}
-        if full_args:
-            params["full_args"] = True
+        params = {"state": state, "full_args": full_args}
         found: list[dict[str, Any]] = []
         after: str | None = ""
         while after is not None:

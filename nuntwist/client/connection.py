@@ -647,21 +647,18 @@ class ReconnectingSession:
     def _dial(self, token_error: NuntwistError | None = None) -> None:
         self._token_error = token_error
         self._needs_token = False
-        urls = self.settings.urls
+        urls = [websocket_url(url) for url in self.settings.urls]
         self._timer.start(TICK_SECONDS, self._tick)
         if len(urls) == 1:
             self._balancer.start()
         else:
-            self._watchdog = self._new_watchdog()
+            current = self._attempts % len(urls)
+            self._watchdog = ResponseWatchdog(self._host, urls, current, self._move)
             self._slow_open.start(SLOW_OPEN_SECONDS, self._check_health)
         self._attempts += 1
         # The node ignores the query string; a proxy can use it to route to a replica set.
         database = quote(self.settings.database, safe="", errors="replace")
         self._host.open(f"{websocket_url(self._url)}?database={database}")
-
-    def _new_watchdog(self) -> ResponseWatchdog:
-        urls = [websocket_url(url) for url in self.settings.urls]
-        return ResponseWatchdog(self._host, urls, self._attempts % len(urls), self._move)
 
     def _move(self, index: int, reason: str = "it does not respond") -> None:
         self._attempts = index

@@ -14,6 +14,7 @@ import logging
 from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from msgspec import Raw, json, structs
@@ -285,13 +286,8 @@ class SubscriptionState:
         self._refused: dict[Subscription, None] = {}
 
     def __iter__(self) -> Iterator[Subscription]:
-        return iter(
-            [
-                subscription
-                for subscriptions in self._by_pattern.values()
-                for subscription in subscriptions
-            ]
-        )
+        subscriptions = list(chain.from_iterable(self._by_pattern.values()))
+        return iter(subscriptions)
 
     def add(self, subscription: Subscription) -> None:
         """Begin a subscription, now or on the next connection."""
