@@ -18,7 +18,10 @@ from nuntwist.cli.accounts.listing import list_accounts
 from nuntwist.cli.accounts.password import set_password
 
 
-@click.group(invoke_without_command=True)
+@click.group(
+    commands=[backup, delete, import_users, list_accounts, restore, set_email, set_password],
+    invoke_without_command=True,
+)
 @click.option(
     "--app",
     metavar="DIR",
@@ -50,12 +53,3 @@ def accounts(context: click.Context, app: str | None) -> None:
     serve(
         on_ready=lambda: notify(READY, os.environ), heartbeat=lambda: notify(WATCHDOG, os.environ)
     )
-
-
-accounts.add_command(backup)
-accounts.add_command(delete)
-accounts.add_command(import_users)
-accounts.add_command(list_accounts)
-accounts.add_command(restore)
-accounts.add_command(set_email)
-accounts.add_command(set_password)

@@ -24,7 +24,7 @@ from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.app.processes import AccountsProcess, NodeProcess, PageServer
 from nuntwist.cli.output import CliError, flush, printable, remark, say
 from nuntwist.cli.python_client import client_errors
-from nuntwist.client.child_node import ROUTINE_LINE, inherited_environment
+from nuntwist.client.child_node import inherited_environment
 from nuntwist.client.env_file import ENV_FILE, env_file_variables, ignored_settings
 from nuntwist.config import NodeConfig
 
@@ -134,7 +134,7 @@ class _DevServer:
     ) -> None:
         self._folder = folder
         self._database = database
-        self._node = NodeProcess(folder, database, hidden_lines=ROUTINE_LINE)
+        self._node = NodeProcess(folder, database)
         self.url = f"http://127.0.0.1:{port}"
         # ``inherited_environment`` omits the shell's ``NUN_`` settings, because they may be those
         # of a production replica set, which this node must not join.

@@ -12,6 +12,7 @@ from typing import Final
 import click
 
 from nuntwist import __version__
+from nuntwist.cli.app.options import folder_argument
 from nuntwist.cli.output import CliError, say
 
 PACKAGE_FILE: Final = f"nuntwist-{__version__}.tgz"
@@ -41,12 +42,7 @@ def npm_package() -> bytes:
 
 
 @click.command()
-@click.argument(
-    "folder",
-    metavar="[DIR]",
-    default=".",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-)
+@folder_argument
 def pack(folder: Path) -> None:
     """Write the npm package into DIR, and print the file's path, for npm install."""
     target = folder / PACKAGE_FILE

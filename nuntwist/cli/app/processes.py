@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 import socket
 import subprocess
@@ -20,7 +19,13 @@ from nuntwist.accounts import config as accounts_config
 from nuntwist.base.time_limit import STUCK_STATUS
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.output import CliError, flush, remark, say
-from nuntwist.client.child_node import END_WITH_PARENT, RUN_COMMAND_LINE, START_SECONDS, ChildNode
+from nuntwist.client.child_node import (
+    END_WITH_PARENT,
+    ROUTINE_LINE,
+    RUN_COMMAND_LINE,
+    START_SECONDS,
+    ChildNode,
+)
 
 STOP_SECONDS: Final = 10.0
 """How long a child process may take to stop before it is killed. A node may never stop by itself if
@@ -60,15 +65,13 @@ class NodeProcess(_DevProcess):
 
     :param folder: the absolute path of the application.
     :param database: the name of the application's database.
-    :param hidden_lines: matches the lines of the server log that are not printed.
     :ivar accounts_url: the accounts server that the running node trusts; None if it has none.
     """
 
-    def __init__(self, folder: Path, database: str, hidden_lines: re.Pattern[str]) -> None:
+    def __init__(self, folder: Path, database: str) -> None:
         self.accounts_url: str | None = None
         self._folder = folder
         self._database = database
-        self._hidden_lines = hidden_lines
         self._relay: threading.Thread | None = None
 
     @property
@@ -98,9 +101,7 @@ class NodeProcess(_DevProcess):
             stderr=subprocess.PIPE,
         )
         self._child = node.process
-        relay = threading.Thread(
-            target=_relay_log, args=(self._child, self._hidden_lines), daemon=True
-        )
+        relay = threading.Thread(target=_relay_log, args=(self._child,), daemon=True)
         relay.start()
         self._relay = relay
         if node.wait_until_ready() is None:
@@ -172,12 +173,12 @@ class AccountsProcess(_DevProcess):
             return probe.connect_ex(self._address) == 0
 
 
-def _relay_log(child: subprocess.Popen[str], hidden_lines: re.Pattern[str]) -> None:
-    """Print a node's log, without the hidden lines, until it ends."""
+def _relay_log(child: subprocess.Popen[str]) -> None:
+    """Print a node's log, without the routine lines, until it ends."""
     assert child.stderr is not None
     with child.stderr:
         for line in child.stderr:
-            if not hidden_lines.match(line):
+            if not ROUTINE_LINE.match(line):
                 remark(line.rstrip().replace("NUN_HTTP_ADDR", "--port"))
 
 
