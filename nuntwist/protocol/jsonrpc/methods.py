@@ -7,7 +7,7 @@ here: each kind of write gets one by :func:`write_method`.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from msgspec import Raw, Struct, json, structs
@@ -280,17 +280,7 @@ def write_method(kind: str, takes: str, gives: str, help: str, unused: Sequence[
             raise wrong_parameters("`pattern` takes no `key`, and no conditions")
         return remove_matching(params.pattern, numbering_of(params))
 
-    if kind == "remove":
-        return Method(
-            params=RemoveParams,
-            call=remove,
-            takes=takes,
-            gives=f"{gives} [removed] [more]",
-            help=help,
-            over_http=True,
-            unused=unused,
-        )
-    return Method(
+    method = Method(
         params=WriteParams,
         call=call,
         takes=takes,
@@ -299,6 +289,9 @@ def write_method(kind: str, takes: str, gives: str, help: str, unused: Sequence[
         over_http=True,
         unused=unused,
     )
+    if kind == "remove":
+        return replace(method, params=RemoveParams, call=remove, gives=f"{gives} [removed] [more]")
+    return method
 
 
 def transaction_method(kinds: Mapping[str, Sequence[str]]) -> Method:
