@@ -494,9 +494,6 @@ def _conditions(
 
 
 def _conditions_without_key(value: object) -> tuple[Condition, ...]:
-    for text in _texts(value):
-        if "owner" in " ".join(text.split()).split(" and "):
-            raise ValueError("owner is a condition only for update and delete")
     try:
         return _conditions(NO_VARIABLES, "", False, value)
     except ValueError as error:
