@@ -152,13 +152,7 @@ def after_write(held: Entries, write: CrdtEntry) -> Entries:
     cuts = tuple(
         sorted((entry.replica_id, entry.run, entry.index, entry.total) for entry in totals)
     )
-    replica_id = write.replica_id
-    index = write.index
-    stamp = write.stamp
-    return [
-        *totals,
-        CrdtEntry(replica_id, index, stamp, write.value, write.expires, write.kind, cuts),
-    ]
+    return [*totals, structs.replace(write, cuts=cuts)]
 
 
 def after_increment(held: Entries, write: CrdtEntry, by: int) -> Entries:
@@ -168,14 +162,8 @@ def after_increment(held: Entries, write: CrdtEntry, by: int) -> Entries:
         expiry time differs from the key's current one, it applies to the whole value, as it does in
         a database without links.
     """
-    own = next(
-        (
-            entry
-            for entry in held
-            if entry.kind is CrdtKind.TOTAL and entry.replica_id == write.replica_id
-        ),
-        None,
-    )
+    totals = (entry for entry in held if entry.kind is CrdtKind.TOTAL)
+    own = next((entry for entry in totals if entry.replica_id == write.replica_id), None)
     # If a set or removal has cancelled this replica's whole counter total, start a new total from
     # zero. Otherwise the old amount would be counted again at a site that has already deleted the
     # tombstone.

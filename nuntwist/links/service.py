@@ -70,6 +70,16 @@ class _Linked:
     callers: dict[str, LinkStatus] = field(default_factory=dict)
     horizon_due: float = 0.0
 
+    @property
+    def outgoing(self) -> list[LinkStatus]:
+        """The status of each link that this site dials."""
+        return [dialer.status for dialer in self.dialers.values()]
+
+    @property
+    def incoming(self) -> list[LinkStatus]:
+        """The status of each link with which another site has logged in here."""
+        return [caller for caller in self.callers.values() if caller.user]
+
 
 @dataclass(eq=False)
 class Links(NodePart):
@@ -159,24 +169,19 @@ class Links(NodePart):
             linked.callers[name] = self._status(database, name, site.peer(name).user)
         self._store_lags(linked)
         now = self.parts.scheduler.seconds()
-        for status in (
-            *linked.callers.values(),
-            *(dialer.status for dialer in linked.dialers.values()),
-        ):
+        for status in (*linked.callers.values(), *linked.outgoing):
             status.interrupted.review(now, status.is_connected)
         if links.due and links.due[0][0] <= self.clock.wall() * 1e3:
             self._work(database, site.expire_due(self.clock.wall()))
-        if database not in self._busy and now >= linked.horizon_due:
+        if database in self._busy:
+            return
+        if now >= linked.horizon_due:
             linked.horizon_due = now + HORIZON_CHECK_SECONDS
             sweep = drop_old_tombstones(site, self.clock.wall())
             self._work(database, chain(self._store_deadlines(site), sweep))
-        elif database not in self._busy and linked.tombstones.is_due:
+        elif linked.tombstones.is_due:
             self._work(database, linked.tombstones.enforce())
-        elif (
-            database not in self._busy
-            and site.has_stale_contexts
-            and (links.contexts or links.context_only)
-        ):
+        elif site.has_stale_contexts and (links.contexts or links.context_only):
             site.has_stale_contexts = False
             self._work(database, site.drop_contexts())
 
@@ -189,8 +194,7 @@ class Links(NodePart):
     def _store_lags(self, linked: _Linked) -> None:
         """Store the time since which each link has lagged, so that the lag survives a failover."""
         site = linked.site
-        callers = (caller for caller in linked.callers.values() if caller.user)
-        statuses = [*(dialer.status for dialer in linked.dialers.values()), *callers]
+        statuses = linked.outgoing + linked.incoming
         for status in statuses:
             status.on_lag = partial(self._store_lag, site, status)
             status.on_lag()
@@ -387,15 +391,8 @@ class Links(NodePart):
         reports = []
         journal = self.parts.journal
         if linked is not None:
-            dialled = (
-                _describe(database, dialer.status, "out") for dialer in linked.dialers.values()
-            )
-            callers = (
-                _describe(database, caller, "in")
-                for caller in linked.callers.values()
-                if caller.user
-            )
-            reports = list(chain(dialled, callers))
+            reports += [_describe(database, status, "out") for status in linked.outgoing]
+            reports += [_describe(database, status, "in") for status in linked.incoming]
         elif journal.not_primary is None and journal.refusal is not None:
             # The log has refused writes ever since this node became primary, so no link was
             # started. Report that as the problem of each outgoing link.
@@ -449,12 +446,10 @@ def _describe(database: StoredDatabase, status: LinkStatus, direction: str) -> L
     connected = status.is_connected
     # Omit the clock skew of a disconnected link, because the measurement may be outdated.
     skew = round(status.clock_skew, 3) if connected and status.clock_skew is not None else None
-    name = status.name
-    user = status.user
     return LinkReport(
-        name=name,
+        name=status.name,
         direction=direction,
-        user=user,
+        user=status.user,
         connected=connected,
         last_contact=contact,
         lag=lag,
