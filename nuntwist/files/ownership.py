@@ -26,7 +26,6 @@ from nuntwist.files.stores import FileStore, FolderStore
 from nuntwist.pipeline.state_machine import StateMachine
 
 DEPLOYMENT_KEY: Final = FILE_PREFIX + b"deployment"
-OWNER_MARKER: Final = "owner"
 SHARED: Final = b"shared"
 
 
@@ -77,12 +76,12 @@ class Ownership:
 
         :param has_uploaded: whether this deployment has issued a ticket since its last claim.
         """
-        owner = store.read_marker(OWNER_MARKER)
+        owner = store.read_marker()
         if owner != deployment_id and (owner is None or take_over or self._is_private(store)):
-            store.write_marker(OWNER_MARKER, deployment_id)
+            store.write_marker(deployment_id)
             return True
         if has_uploaded and owner not in (deployment_id, SHARED):
-            store.write_marker(OWNER_MARKER, SHARED)
+            store.write_marker(SHARED)
         return owner == deployment_id
 
     def _is_private(self, store: FileStore) -> bool:

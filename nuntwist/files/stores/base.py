@@ -2,7 +2,7 @@
 
 DATABASE/ID              a complete object, which never changes
 DATABASE/unfinished/ID…  what has arrived of an upload
-NAME.marker              a small note of the node about the store itself
+owner.marker             names the deployment that may delete from the store
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ from typing import Final, Protocol
 from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import StorageUnavailable
 
+OWNER_MARKER: Final = "owner.marker"
+"""The path of the marker within its store."""
 UNFINISHED: Final = "unfinished"
 
 
@@ -66,11 +68,11 @@ class FileStore(Protocol):
     def remove_unfinished(self, database: bytes, before_seconds: float) -> None:
         """Delete what unfinished uploads have written before a time, in seconds since 1970."""
 
-    def read_marker(self, name: str) -> bytes | None:
-        """Return the content of a marker; None if there is none."""
+    def read_marker(self) -> bytes | None:
+        """Return the content of the marker; None if there is none."""
 
-    def write_marker(self, name: str, data: bytes) -> None:
-        """Replace a marker atomically and durably."""
+    def write_marker(self, data: bytes) -> None:
+        """Replace the marker atomically and durably."""
 
     def room(self) -> int | None:
         """Return how many more bytes fit; None for no limit. The reactor may call this."""
@@ -103,8 +105,3 @@ def object_name(database: bytes, file_id: str) -> str:
 def unfinished_name(database: bytes, file_id: str) -> str:
     """Return the path of an unfinished upload within its store."""
     return object_name(database, file_id).replace("/", f"/{UNFINISHED}/")
-
-
-def marker_name(name: str) -> str:
-    """Return the path of a marker within its store."""
-    return folder_name(name.encode()) + ".marker"

@@ -19,11 +19,11 @@ from typing import Final
 from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files.stores.base import (
+    OWNER_MARKER,
     UNFINISHED,
     MissingObject,
     NoRoom,
     folder_name,
-    marker_name,
     object_name,
     unfinished_name,
 )
@@ -151,15 +151,15 @@ class FolderStore:
                     if (folder / file_id).stat().st_mtime < before_seconds:
                         (folder / file_id).unlink()
 
-    def read_marker(self, name: str) -> bytes | None:
+    def read_marker(self) -> bytes | None:
         with self._errors(), suppress(FileNotFoundError):
-            return (self._root / marker_name(name)).read_bytes()
+            return (self._root / OWNER_MARKER).read_bytes()
         return None
 
-    def write_marker(self, name: str, data: bytes) -> None:
+    def write_marker(self, data: bytes) -> None:
         with self._errors():
             make_directory(self._root)
-            replace_durably(DiskFiles(self.location, create=False), marker_name(name), data)
+            replace_durably(DiskFiles(self.location, create=False), OWNER_MARKER, data)
 
     def room(self) -> int:
         with self._errors():

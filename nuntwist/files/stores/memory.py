@@ -18,7 +18,7 @@ class MemoryStore:
     def __init__(self) -> None:
         self.objects: dict[tuple[bytes, str], bytes] = {}
         self.unfinished: dict[tuple[bytes, str], bytearray] = {}
-        self._markers: dict[str, bytes] = {}
+        self._marker: bytes | None = None
 
     def size(self, database: bytes, file_id: str) -> int | None:
         content = self.objects.get((database, file_id))
@@ -57,11 +57,11 @@ class MemoryStore:
     def remove_unfinished(self, database: bytes, before_seconds: float) -> None:
         """Remove nothing, because this store has no clock."""
 
-    def read_marker(self, name: str) -> bytes | None:
-        return self._markers.get(name)
+    def read_marker(self) -> bytes | None:
+        return self._marker
 
-    def write_marker(self, name: str, data: bytes) -> None:
-        self._markers[name] = data
+    def write_marker(self, data: bytes) -> None:
+        self._marker = data
 
     def room(self) -> int | None:
         return None

@@ -25,10 +25,10 @@ from typing import Any, Final
 from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files.stores.base import (
+    OWNER_MARKER,
     UNFINISHED,
     MissingObject,
     folder_name,
-    marker_name,
     object_name,
     unfinished_name,
 )
@@ -207,12 +207,12 @@ class S3Store(Prefix):
                     self._client.abort_multipart_upload(**self._address(target), UploadId=upload_id)
         self.remove(names)
 
-    def read_marker(self, name: str) -> bytes | None:
-        found = self.get(marker_name(name))
+    def read_marker(self) -> bytes | None:
+        found = self.get(OWNER_MARKER)
         return None if found is None else found[0]
 
-    def write_marker(self, name: str, data: bytes) -> None:
-        self.put(marker_name(name), BytesIO(data))
+    def write_marker(self, data: bytes) -> None:
+        self.put(OWNER_MARKER, BytesIO(data))
 
     def room(self) -> int | None:
         return None

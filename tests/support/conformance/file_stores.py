@@ -96,7 +96,7 @@ class FileStoreTests:
         assert store.progress(b"d") == {}
 
     def test_markers(self, store: FileStore) -> None:
-        assert store.read_marker("owner") is None
+        assert store.read_marker() is None
         for content in (b"a", b"b"):
-            store.write_marker("owner", content)
-            assert store.read_marker("owner") == content
+            store.write_marker(content)
+            assert store.read_marker() == content
