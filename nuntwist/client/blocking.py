@@ -19,7 +19,7 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import cache, partial, wraps
-from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
 from nuntwist.client import admin, database, watches
 from nuntwist.client.asyncio import LoopDriver
@@ -93,13 +93,8 @@ def _streaming(
     return call
 
 
-class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
+class Stream(watches.StreamWrapper[Item]):
     """An iterator over watch results or messages; see :class:`nuntwist.client.watches.Stream`."""
-
-    @property
-    def dropped(self) -> int:
-        """How many messages were dropped because they were read too slowly."""
-        return self.inner.dropped
 
     def next(self, timeout: float | None = None) -> Item:
         """Wait for the next item.
@@ -109,10 +104,6 @@ class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
         :raise Closed: if the stream has ended.
         """
         return run_blocking(self.inner.next(timeout))
-
-    def close(self) -> None:
-        """Unsubscribe, which also ends a loop over this stream. Any thread may call this."""
-        self.inner.close()
 
     def __iter__(self) -> Self:
         return self

@@ -17,7 +17,7 @@ import re
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial, wraps
 from pathlib import Path
-from typing import Any, Concatenate, Final, Generic, ParamSpec, Self, TypeVar, Unpack, cast
+from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar, Unpack, cast
 
 from autobahn.twisted.websocket import WebSocketClientFactory, WebSocketClientProtocol
 from autobahn.websocket.compress import PerMessageDeflateOffer, PerMessageDeflateResponseAccept
@@ -118,13 +118,8 @@ def _streaming(
     return call
 
 
-class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
+class Stream(watches.StreamWrapper[Item]):
     """Watch results or messages, for ``async for``; see :class:`nuntwist.client.watches.Stream`."""
-
-    @property
-    def dropped(self) -> int:
-        """How many messages were dropped because they were read too slowly."""
-        return self.inner.dropped
 
     def next(self, timeout: float | None = None) -> Deferred[Item]:
         """Wait for the next item.
@@ -133,10 +128,6 @@ class Stream(Wrapper[watches.Stream[Item]], Generic[Item]):
         :return: fails with ``Timeout`` if no item arrives in time, and with ``Closed`` at the end.
         """
         return Deferred.fromCoroutine(self.inner.next(timeout))
-
-    def close(self) -> None:
-        """Unsubscribe, which also ends a loop over this stream."""
-        self.inner.close()
 
     def __aiter__(self) -> watches.Stream[Item]:
         return self.inner

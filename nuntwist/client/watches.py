@@ -308,3 +308,16 @@ class Stream(Generic[Item]):
 
     async def __aexit__(self, *_: object) -> None:
         self.close()
+
+
+class StreamWrapper(Wrapper[Stream[Item]]):
+    """The members of a stream that never wait, for the blocking and the Twisted client."""
+
+    @property
+    def dropped(self) -> int:
+        """How many messages were dropped because they were read too slowly."""
+        return self.inner.dropped
+
+    def close(self) -> None:
+        """Unsubscribe, which also ends a loop over this stream. Any thread may call this."""
+        self.inner.close()
