@@ -159,10 +159,9 @@ demo-sites: $(VENV)/.run-installed
 bench: $(VENV)/.bench-installed
 	$(BIN)/python -m benchmarks $(ARGS)
 
-# This measures all published figures again, which takes about 25 minutes.
+# This measures all published figures again, which takes over an hour.
 bench-results: $(VENV)/.bench-installed
-	$(BIN)/python -m benchmarks --rounds 3 --seconds 1 --out benchmarks/results.md \
-		--plot docs/images/delivery.png $(ARGS)
+	$(BIN)/python -m benchmarks --out benchmarks/results.md --plot docs/images/delivery.png $(ARGS)
 
 bench-compare: $(VENV)/.bench-installed
 	@test -n "$(REV)" || { echo "specify a revision: make bench-compare REV=HEAD~1" >&2; exit 1; }

@@ -5,8 +5,9 @@ alternately with one load generator. It prints the result of each, their ratio a
 Machines differ in speed by a factor of three, so only the ratios within one run are meaningful.
 
 A *group* is a selection of benchmarks that ``--only`` can name, and a *row* is one line of the
-printed table. A *turn* is one timed run against one server. In a *round*, each server has one turn.
-The *depth* is the number of pipelined commands in a batch.
+printed table. A *turn* is one measurement of one server. In a *round*, each server has one turn.
+A *run* is a series of rounds on newly started servers. The *depth* is the number of pipelined
+commands in a batch.
 
 The folders are:
 

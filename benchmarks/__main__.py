@@ -8,7 +8,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -19,9 +19,10 @@ from benchmarks import run_k6
 from benchmarks.cluster import engines, failover, lag, links, replication, sync
 from benchmarks.harness import compare, plot, report
 from benchmarks.harness.bench import QUICK, Bench, Settings, choose_cores
-from benchmarks.harness.figures import Row
+from benchmarks.harness.figures import Row, pool_rows
 from benchmarks.harness.load import Engine, LoadError, compile_loops
-from benchmarks.harness.servers import Node, RedisServer, ServerError, allow_files
+from benchmarks.harness.section import Section
+from benchmarks.harness.servers import RedisServer, ServerError, allow_files
 from benchmarks.single_node import (
     client,
     durability,
@@ -54,69 +55,70 @@ from benchmarks.web_pages import (
 from tests.support.processes.launcher import pin
 
 TREE = Path(__file__).resolve().parent.parent
-Measure = Callable[[Bench], Iterator[Row]]
 
 
-def sections(selected: set[str]) -> list[tuple[str, set[str], Measure]]:
-    """Return the title of each section of the results, the groups that select it, and its
-    benchmark. Each benchmark starts its own servers."""
+def sections(selected: set[str]) -> list[Section]:
+    """Return all sections of the results. Some leave out the groups that are not ``selected``."""
     dialect = [
-        (f"JSON dialect: {name}", {name}, partial(json_dialect.run, group=name))
+        Section(f"JSON dialect: {name}", {name}, partial(json_dialect.run, group=name))
         for name in json_dialect.GROUPS
     ]
-    rates = partial(_with_redis, partial(throughput.run, groups=selected))
+    rates = partial(throughput.run, groups=selected)
     return [
-        ("Idle connections", {"idle"}, memory.run),
-        ("Growth", {"growth"}, growth.run),
-        ("Rules", {"rules"}, rules.run),
-        ("CPU time", {"processor"}, processor.run),
-        ("Hostile clients", {"hostile"}, hostile.run),
-        ("Attacks", {"hostile"}, lambda bench: chain.from_iterable(attacks.parts(bench))),
-        ("Linked sites", {"links"}, links.run),
-        ("Snapshots", {"snapshot"}, snapshots.run),
-        ("S3", {"s3"}, s3.run),
-        ("Throughput", set(throughput.TITLES), rates),
-        ("Fan-out", {"fanout"}, partial(_with_redis, fanout.run)),
-        ("Delivery", {"delivery"}, delivery.run),
-        ("A million keys", million.GROUPS, partial(million.run, groups=selected)),
-        ("Durability", {"durability"}, durability.run),
-        ("Replication", {"replication"}, replication.run),
-        ("Replication lag", {"lag"}, lag.run),
-        ("Delay on engines", {"engines"}, engines.run),
-        ("Large audiences", {"crowd"}, crowd.run),
-        ("An audience on workers", {"audience"}, audience.run),
-        ("A signed-in visitor", {"visitor"}, visitor.run),
-        ("A signed-in crowd", {"signed-in"}, signed_in.run),
-        ("Query functions", {"functions"}, query_functions.run),
-        ("Paging", {"paging"}, paging.run),
-        ("Small range reads", {"ranges"}, range_reads.run),
-        ("Jobs", {"jobs"}, jobs.run),
-        ("A small machine", {"small"}, small_machine.run),
-        ("Backups on a small machine", {"small-backup"}, small_machine.run_backup),
-        ("A machine of 2 GiB", {"small-2048"}, small_machine.run_larger),
-        ("Files", {"files"}, files.run),
-        ("Failover", {"failover"}, failover.run),
-        ("Full sync", {"sync"}, sync.run),
+        Section("Idle connections", {"idle"}, memory.run, runs=3),
+        Section("Growth", {"growth"}, growth.run, runs=1, takes_revision=True),
+        Section("Rules", {"rules"}, rules.run, runs=1),
+        Section("CPU time", {"processor"}, processor.run, runs=3, takes_revision=True),
+        Section("Hostile clients", {"hostile"}, hostile.run),
+        Section("Attacks", {"attacks"}, lambda bench: chain(*attacks.parts(bench)), runs=1),
+        Section("Linked sites", {"links"}, links.run, runs=1),
+        Section("Snapshots", {"snapshot"}, snapshots.run, runs=1),
+        Section("S3", {"s3"}, s3.run, runs=1),
+        Section("Throughput", set(throughput.TITLES), rates, runs=3, takes_revision=True),
+        Section("Fan-out", {"fanout"}, fanout.run, runs=3, takes_revision=True),
+        Section(
+            "Fan-out of a pattern", {"patterns"}, json_dialect.run_fan_out, takes_revision=True
+        ),
+        Section("Delivery", {"delivery"}, delivery.run, runs=3, takes_revision=True),
+        Section("A million keys", million.GROUPS, partial(million.run, groups=selected), runs=3),
+        Section("Durability", {"durability"}, durability.run, runs=1),
+        Section("Replication", {"replication"}, replication.run, runs=1),
+        Section("Replication lag", {"lag"}, lag.run),
+        Section("Delay on engines", {"engines"}, engines.run, runs=1),
+        Section("Large audiences", {"crowd"}, crowd.run, runs=1, takes_revision=True),
+        Section("An audience on workers", {"audience"}, audience.run, runs=1),
+        Section("A signed-in visitor", {"visitor"}, visitor.run, runs=1, takes_revision=True),
+        Section("A signed-in crowd", {"signed-in"}, signed_in.run, runs=1),
+        Section("Query functions", {"functions"}, query_functions.run, runs=1),
+        Section("Paging", {"paging"}, paging.run, runs=3),
+        Section("Small range reads", {"ranges"}, range_reads.run, runs=1),
+        Section("Jobs", {"jobs"}, jobs.run, runs=1, takes_revision=True),
+        Section("A small machine", {"small"}, small_machine.run, runs=1, takes_revision=True),
+        Section("Backups on a small machine", {"small-backup"}, small_machine.run_backup, runs=1),
+        Section("A machine of 2 GiB", {"small-2048"}, small_machine.run_larger, runs=1),
+        Section("Files", {"files"}, files.run, runs=1),
+        Section("Failover", {"failover"}, failover.run, runs=1),
+        Section("Full sync", {"sync"}, sync.run, runs=1),
         *dialect,
-        ("The Python client", {"client"}, client.run),
-        ("k6", {"k6"}, run_k6.rows),
+        Section("The Python client", {"client"}, client.run, runs=3),
+        Section("k6", {"k6"}, run_k6.rows, runs=1, takes_revision=True),
     ]
 
 
-def _with_redis(
-    measure: Callable[[Bench, Node, RedisServer | None], Iterator[Row]], bench: Bench
-) -> Iterator[Row]:
-    with bench.node() as node, bench.redis() as redis:
-        yield from measure(bench, node, redis)
-
-
-GROUPS = sorted({group for _, groups, _ in sections(set()) for group in groups})
+GROUPS = sorted({group for section in sections(set()) for group in section.groups})
+COMPARED = {
+    group for section in sections(set()) if section.takes_revision for group in section.groups
+}
+"""The groups that ``compare`` runs by default."""
+NOT_COMPARABLE = {"client", "paging", "ranges", "signed-in"}
+"""The groups that measure code of the working tree whichever revision is named."""
 ON_REQUEST = {"audience", "k6", "s3", "signed-in", "small-2048"}
 """The groups that run only if ``--only`` names them. They measure other programs, or take long."""
 INTRODUCTION = """# Benchmark results
 
 Compare only the ratios, because machines differ by a factor of three. The baseline is Redis, unless
-a row or [the description of its group](README.md#what-is-measured) names another.
+a row or [the description of its group](README.md#what-is-measured) names another. A target inside
+[the spread](README.md#ratios-and-their-spread) is "unclear".
 """
 OPEN_FILES = 12_000
 FAILURES = (ServerError, LoadError, OSError, subprocess.SubprocessError, psutil.Error)
@@ -133,12 +135,12 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--only",
         type=_groups,
-        default=set(GROUPS) - ON_REQUEST,
         metavar="GROUP,GROUP",
         help=f"run these groups only: {','.join(GROUPS)}",
     )
     parser.add_argument("--quick", action="store_true", help="short and small: rough figures")
-    parser.add_argument("--rounds", type=int, help="how often each server is measured")
+    parser.add_argument("--rounds", type=_positive, help="how often each server is measured")
+    parser.add_argument("--runs", type=_positive, help="how often each group starts new servers")
     parser.add_argument("--seconds", type=float, help="duration of each measurement")
     parser.add_argument(
         "--pages", type=int, help="simulated browsers in crowd, audience and signed-in"
@@ -164,7 +166,18 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if options.action == "compare" and not options.revision:
         parser.error("compare needs a git revision: make bench-compare REV=HEAD~1")
+    if options.only is None:
+        options.only = (COMPARED if options.action == "compare" else set(GROUPS)) - ON_REQUEST
+    if options.action == "compare" and (refused := options.only & NOT_COMPARABLE):
+        names = ", ".join(sorted(refused))
+        parser.error(f"compare cannot run {names}; check out the revision, and run it there")
     return options
+
+
+def _positive(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text} is not a positive integer")
+    return int(text)
 
 
 def _groups(text: str) -> set[str]:
@@ -183,6 +196,7 @@ def settings_of(options: argparse.Namespace) -> Settings:
     base = QUICK if options.quick else Settings()
     changes = {
         "rounds": options.rounds,
+        "runs": options.runs,
         "seconds": options.seconds,
         "pages": options.pages,
         "workers": options.workers,
@@ -212,7 +226,7 @@ def collect(parts: Iterable[Iterator[Row]]) -> tuple[list[Row], list[str]]:
         except FAILURES as problem:
             say(f"failed: {problem}")
             failures.append(str(problem))
-    return rows, failures
+    return pool_rows(rows), failures
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -244,32 +258,31 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
     if options.action == "k6":
         return run_k6.run(bench)
     names = ("nuntwist", "baseline")
+    earlier = None
     if options.action == "compare":
         earlier = directory / "earlier"
         short = compare.unpack(TREE, options.revision, earlier)
         names = ("this tree", short)
-        parts = [("Comparison", compare.run(bench, earlier, short, options.only))]
-    else:
-        chosen = (section for section in sections(options.only) if section[1] & options.only)
-        parts = [(title, measure(bench)) for title, _, measure in chosen]
-    text = f"{report.heading(known)}; {settings.rounds} rounds of {settings.seconds:g} s\n"
+    text = f"{report.heading(known)}\n"
     print(text, end="", flush=True)
     rows: list[Row] = []
     failures: list[str] = []
-    for title, part in parts:
+    for section in sections(options.only):
+        if not section.groups & options.only:
+            continue
         began = time.monotonic()
-        new_rows, new_failures = collect([part])
-        say(f"{title} took {time.monotonic() - began:.0f} s")
+        new_rows, new_failures = collect([section.rows(bench, earlier)])
+        say(f"{section.title} took {time.monotonic() - began:.0f} s")
         if not (new_rows or new_failures):
             continue
         rows += new_rows
         failures += new_failures
         table = report.table(new_rows, names, targets=options.action == "run")
-        section = f"\n## {title}\n\n{table}\n"
+        new_text = f"\n## {section.title}\n\n{table}\n"
         if new_failures:
-            section += "\nThe rest of this benchmark has failed.\n"
-        print(section, end="", flush=True)
-        text += section
+            new_text += "\nThe rest of this benchmark has failed.\n"
+        print(new_text, end="", flush=True)
+        text += new_text
         data = {
             **known,
             "servers": names,

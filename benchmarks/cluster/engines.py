@@ -10,11 +10,12 @@ import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 from benchmarks.cluster import lag
 from benchmarks.harness import sets
-from benchmarks.harness.bench import Bench
+from benchmarks.harness.bench import Bench, alternate
 from benchmarks.harness.figures import Row, Side, percentile
 from benchmarks.harness.servers import Node, ask, closing_all
 
@@ -70,7 +71,7 @@ def _delays(bench: Bench, writer: Node, watcher: Node) -> list[float]:
     """Return the milliseconds from sending each write until the watcher receives its event."""
     with closing_all([*writer.connect(1), *watcher.connect(1)]) as (writing, watching):
         ask(watching, b"watch k\n", 1)
-        times = lag.moments(writing, watching, RATE, bench.settings.seconds * 2.5)
+        times = lag.moments(writing, watching, RATE, bench.settings.seconds / 2)
     return [(event - sent) * 1000 for sent, _, event in times]
 
 
@@ -80,10 +81,13 @@ def _delay_rows(bench: Bench, name: str, url: str, bully: Sequence[Node]) -> Ite
         for kind, place in (("primary", 0), ("reader", 1)):
             # Other load on the machine increases the delay. As a baseline, also measure a replica
             # set that uses the built-in (Bully) replication.
-            delays = [_delays(bench, nodes[place], nodes[2]) for nodes in (two, bully)]
+            turns = [partial(_delays, bench, nodes[place], nodes[2]) for nodes in (two, bully)]
+            results = alternate(turns, bench.settings.rounds)
             for rank, share in (("p50", 0.5), ("p99", 0.99)):
                 title = f"{name}: write at a {kind} to event elsewhere, {rank}, beside Bully"
-                sides = [Side([percentile(round_delays, share)]) for round_delays in delays]
+                sides = [
+                    Side([percentile(delays, share) for delays in rounds]) for rounds in results
+                ]
                 yield Row(f"engines-{name.lower()}-{kind}-{rank}", title, "ms", *sides)
 
 

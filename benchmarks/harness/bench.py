@@ -4,10 +4,15 @@ alternately."""
 from __future__ import annotations
 
 import contextlib
+import copy
+import itertools
+import math
 import statistics
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from contextlib import AbstractContextManager
+from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TypeAlias, TypeVar
 
@@ -17,6 +22,7 @@ from benchmarks.harness.servers import Node, Process, RedisServer
 from tests.support.processes.launcher import own_cores
 
 AnyProcess = TypeVar("AnyProcess", bound=Process)
+Result = TypeVar("Result")
 
 Player: TypeAlias = tuple[Process, Callable[[], float]]
 """A server, and a function that takes one measurement of that server and returns the result."""
@@ -27,7 +33,9 @@ class Settings:
     """The durations and sizes of the benchmarks.
 
     :ivar rounds: how many times each server is measured, in benchmarks that compare servers.
-    :ivar seconds: the duration of one measurement.
+    :ivar runs: how many times each benchmark starts new servers, or None for its own default. The
+        rounds are divided among the runs.
+    :ivar seconds: the duration of one measurement. That of a throughput takes half as long.
     :ivar connections: the number of connections in the throughput benchmarks.
     :ivar depths: the numbers of pipelined commands in a batch.
     :ivar watchers: the numbers of watchers in the fan-out benchmark.
@@ -42,8 +50,9 @@ class Settings:
     The fields from ``rate`` on belong to the group ``signed-in``; ``--help`` describes them.
     """
 
-    rounds: int = 5
-    seconds: float = 2.0
+    rounds: int = 15
+    runs: int | None = None
+    seconds: float = 1.0
     connections: int = 50
     depths: tuple[int, ...] = (1, 16, 100)
     web_depths: tuple[int, ...] = (1, 16)
@@ -70,6 +79,7 @@ class Settings:
 
 QUICK = Settings(
     rounds=2,
+    runs=1,
     seconds=0.5,
     watchers=(100, 1000),
     deliveries=20_000,
@@ -119,7 +129,20 @@ class Bench:
         self.tree = tree
         self._cores = cores
         self._core = cores[0] if cores else None
-        self._made = 0
+        self._directory_numbers = itertools.count(1)
+
+    def for_one_of(self, runs: int) -> Bench:
+        """Return a copy for one of several runs, with its share of the rounds."""
+        share = copy.copy(self)
+        share.settings = replace(self.settings, rounds=math.ceil(self.settings.rounds / runs))
+        return share
+
+    def for_tree(self, tree: Path) -> Bench:
+        """Return a copy that measures the node of a source tree alone, without Redis."""
+        other = copy.copy(self)
+        other.tree = tree
+        other.with_redis = False
+        return other
 
     @contextlib.contextmanager
     def node(
@@ -141,6 +164,10 @@ class Bench:
             return
         with self._running(RedisServer(self.fresh_directory(), self._core, flush)) as redis:
             yield redis
+
+    def baseline(self, earlier: Path | None) -> AbstractContextManager[Node | RedisServer | None]:
+        """Start the node of an earlier revision if its source tree is given, and else Redis."""
+        return self.node(earlier) if earlier else self.redis()
 
     @contextlib.contextmanager
     def made_node(
@@ -172,8 +199,7 @@ class Bench:
 
     def fresh_directory(self) -> Path:
         """Return a new path for the data of a server. It is removed at the end of the run."""
-        self._made += 1
-        return self._directory / f"server-{self._made}"
+        return self._directory / f"server-{next(self._directory_numbers)}"
 
     @contextlib.contextmanager
     def _running(self, server: AnyProcess) -> Iterator[AnyProcess]:
@@ -197,12 +223,24 @@ class Bench:
         )
 
     def turns(self, players: Sequence[Player]) -> list[Side]:
-        """Measure the servers alternately (A B A B), and return the results of each."""
-        samples: list[list[Sample]] = [[] for _ in players]
-        for _ in range(self.settings.rounds):
-            for series, (server, turn) in zip(samples, players, strict=True):
-                series.append(self.sample(server, turn))
-        return [side(series) for series in samples]
+        """Measure the servers alternately, and return the results of each."""
+        turns = [partial(self.sample, server, turn) for server, turn in players]
+        return [side(series) for series in alternate(turns, self.settings.rounds)]
+
+
+def alternate(turns: Sequence[Callable[[], Result]], rounds: int) -> list[list[Result]]:
+    """Call each function once in each round, and return the results of each function.
+
+    The order is reversed after each round (A B B A), so that neither a machine that is slowing down
+    nor a cold cache favors one function.
+    """
+    results: list[list[Result]] = [[] for _ in turns]
+    order = list(zip(turns, results, strict=True))
+    for _ in range(rounds):
+        for turn, series in order:
+            series.append(turn())
+        order.reverse()
+    return results
 
 
 def side(samples: Sequence[Sample]) -> Side:

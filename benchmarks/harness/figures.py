@@ -1,12 +1,22 @@
-"""Benchmark results, the performance targets that they should reach, and a percentile function."""
+"""Benchmark results, their spread, and the performance targets that they should reach."""
 
 from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
 from enum import Enum
+from typing import Literal
+
+CONFIDENCE = 0.95
+ENOUGH_ROUNDS = 5
+"""The range of this many rounds contains the true median with a probability of 94 %."""
+SPEED_VARIATION = 2.0
+"""A time or rate with fewer than ``ENOUGH_ROUNDS`` decides a target only if it is this factor away,
+because the speed of a shared machine varies that much."""
+STEADY_UNITS = {"B", "bytes", "KB", "MB", "MiB", "clients", "connections", "votes", ""}
+"""The units of sizes and counts, for which one measurement decides a target."""
 
 
 class Reach(Enum):
@@ -29,6 +39,15 @@ class Target:
 
     reach: Reach
     value: float
+
+    @property
+    def is_ratio(self) -> bool:
+        return self.reach in (Reach.RATIO, Reach.TIMES)
+
+    def is_met_by(self, result: float) -> bool:
+        if self.reach in (Reach.RATIO, Reach.AT_LEAST):
+            return result >= self.value
+        return result <= self.value
 
 
 TARGETS = {
@@ -159,29 +178,40 @@ class Row:
     :ivar name: a short, unique name.
     :ivar title: a readable description of what is measured.
     :ivar unit: the unit of both results.
-    :ivar redis: the baseline, which is Redis unless the title names another; None if there is none.
+    :ivar baseline: Redis, unless the title names another; None if there is none. It has one result
+        for each round of ``ours``.
     """
 
     name: str
     title: str
     unit: str
     ours: Side
-    redis: Side | None = None
+    baseline: Side | None = None
+
+    @property
+    def ratios(self) -> list[float]:
+        """Our result divided by the baseline's, for each round in which that is not zero.
+
+        The two results of a round were measured next to each other, so a slow phase of the machine
+        affects both.
+        """
+        if self.baseline is None:
+            return []
+        pairs = zip(self.ours.rounds, self.baseline.rounds, strict=True)
+        return [ours / theirs for ours, theirs in pairs if theirs]
 
     @property
     def ratio(self) -> float | None:
-        """The median of our results divided by that of the baseline; None without a baseline."""
-        if self.redis is None or self.redis.figure == 0:
-            return None
-        return self.ours.figure / self.redis.figure
+        """The median of the ratios; None without a baseline."""
+        return statistics.median(self.ratios) if self.ratios else None
 
     @property
     def target(self) -> Target | None:
         return TARGETS.get(self.name)
 
     @property
-    def reached(self) -> bool | None:
-        """Whether the target is reached.
+    def reached(self) -> Literal["yes", "unclear", "NO"] | None:
+        """Whether the target is reached. It is unclear if the target is inside the spread.
 
         This is None if there is no target, or if the target is a ratio and no baseline was
         measured.
@@ -189,15 +219,64 @@ class Row:
         target = self.target
         if target is None:
             return None
-        if target.reach is Reach.AT_MOST:
-            return self.ours.figure <= target.value
-        if target.reach is Reach.AT_LEAST:
-            return self.ours.figure >= target.value
-        if self.ratio is None:
+        results = self.ratios if target.is_ratio else self.ours.rounds
+        if not results:
             return None
-        if target.reach is Reach.TIMES:
-            return self.ratio <= target.value
-        return self.ratio >= target.value
+        low, high = spread(results)
+        if len(results) < ENOUGH_ROUNDS and self.unit not in STEADY_UNITS:
+            low /= SPEED_VARIATION
+            high *= SPEED_VARIATION
+        if target.is_met_by(low) != target.is_met_by(high):
+            return "unclear"
+        return "yes" if target.is_met_by(low) else "NO"
+
+
+def pool_rows(rows: Iterable[Row]) -> list[Row]:
+    """Combine the rows of several runs into one row for each name, which has all their rounds."""
+    by_name: dict[str, list[Row]] = {}
+    for row in rows:
+        by_name.setdefault(row.name, []).append(row)
+    pooled = []
+    for runs in by_name.values():
+        ours = _pool_sides([row.ours for row in runs])
+        baselines = [row.baseline for row in runs if row.baseline is not None]
+        baseline = _pool_sides(baselines) if baselines else None
+        pooled.append(replace(runs[0], ours=ours, baseline=baseline))
+    return pooled
+
+
+def _pool_sides(sides: Sequence[Side]) -> Side:
+    notes = {}
+    for name in sorted({name for side in sides for name in side.notes}):
+        notes[name] = statistics.median(side.notes.get(name, 0.0) for side in sides)
+    return Side(
+        rounds=[result for side in sides for result in side.rounds],
+        cpu=_median_of_measured(side.cpu for side in sides),
+        generator=_median_of_measured(side.generator for side in sides),
+        notes=notes,
+    )
+
+
+def _median_of_measured(values: Iterable[float | None]) -> float | None:
+    measured = [value for value in values if value is not None]
+    return statistics.median(measured) if measured else None
+
+
+def spread(results: Sequence[float]) -> tuple[float, float]:
+    """Return the confidence interval of the median, which is the whole range for up to 8 results.
+
+    This is the interval of the sign test, so it assumes no distribution. Each result is below the
+    true median with a probability of one half, and the number of such results is binomial.
+    """
+    ordered = sorted(results)
+    count = len(ordered)
+    outliers = 0
+    # This counts the outcomes in which at most ``outliers + 1`` results are below the true median.
+    outcomes = 1 + count
+    while 2 * outcomes / 2**count <= 1 - CONFIDENCE:
+        outliers += 1
+        outcomes += math.comb(count, outliers + 1)
+    return ordered[outliers], ordered[-1 - outliers]
 
 
 def percentile(values: Sequence[float], share: float) -> float:

@@ -11,8 +11,8 @@ from benchmarks.web_pages.delivery import WATCHERS
 SERIES = (
     ("ours", "p50", "nuntwist, median", "#2a7f62"),
     ("ours", "p99", "nuntwist, 99th percentile", "#9fd3bf"),
-    ("redis", "p50", "Redis, median", "#666666"),
-    ("redis", "p99", "Redis, 99th percentile", "#c8c8c8"),
+    ("baseline", "p50", "Redis, median", "#666666"),
+    ("baseline", "p99", "Redis, 99th percentile", "#c8c8c8"),
 )
 BAR_WIDTH = 0.2
 

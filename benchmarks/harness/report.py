@@ -12,7 +12,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.harness.figures import Reach, Row, Side, Target
+from benchmarks.harness.figures import Reach, Row, Side, Target, spread
 
 
 def number(value: float) -> str:
@@ -50,18 +50,43 @@ def shares(side: Side | None) -> str:
     return f"{side.cpu * 100:.0f}/{side.generator * 100:.0f}"
 
 
+def ratio(value: float, target: Target | None) -> str:
+    """Format a ratio with two decimals, or with more if it would then seem to equal its target."""
+    decimals = 2
+    if target is not None and target.is_ratio:
+        while value != target.value and round(value, decimals) == target.value:
+            decimals += 1
+    return f"{value:.{decimals}f}"
+
+
+def spreads(row: Row, target: Target | None) -> str:
+    """Format the spread of the ratio, and that of our result if it has a target or no baseline."""
+    if len(row.ours.rounds) == 1:
+        return ""
+    texts = []
+    if row.ratios:
+        low, high = spread(row.ratios)
+        texts.append(f"{ratio(low, target)} to {ratio(high, target)}")
+    if not row.ratios or (target is not None and not target.is_ratio):
+        low, high = spread(row.ours.rounds)
+        texts.append(f"{number(low)} to {figure(Side([high]), row.unit)}")
+    return "; ".join(texts)
+
+
 def cells(row: Row, targets: bool) -> list[str]:
     """Return the cells of a row as strings."""
+    target = row.target if targets else None
     texts = [
         row.title,
         figure(row.ours, row.unit),
-        figure(row.redis, row.unit),
-        "" if row.ratio is None else f"{row.ratio:.2f}",
+        figure(row.baseline, row.unit),
+        "" if row.ratio is None else ratio(row.ratio, target),
+        spreads(row, target),
+        str(len(row.ours.rounds)),
     ]
     if targets:
-        reached = {True: "yes", False: "NO", None: ""}[row.reached]
-        texts += [goal(row.target, row.unit), reached]
-    return [*texts, shares(row.ours), shares(row.redis)]
+        texts += [goal(target, row.unit), row.reached or ""]
+    return [*texts, shares(row.ours), shares(row.baseline)]
 
 
 def table(
@@ -72,7 +97,7 @@ def table(
     :param names: the names of the two servers.
     :param targets: whether to show the targets.
     """
-    head = ["measure", *names, "ratio"]
+    head = ["measure", *names, "ratio", "spread", "rounds"]
     head += ["to reach", "reached"] if targets else []
     head += [f"cpu % {name}/load" for name in names]
     lines = [head, *(cells(row, targets) for row in rows)]
@@ -95,6 +120,7 @@ def side_as_data(side: Side | None) -> dict[str, object] | None:
         return None
     return {
         "figure": side.figure,
+        "spread": spread(side.rounds),
         "rounds": list(side.rounds),
         "server_cpu": side.cpu,
         "generator_cpu": side.generator,
@@ -110,8 +136,9 @@ def row_as_data(row: Row) -> dict[str, object]:
         "title": row.title.strip(),
         "unit": row.unit,
         "ours": side_as_data(row.ours),
-        "redis": side_as_data(row.redis),
+        "baseline": side_as_data(row.baseline),
         "ratio": row.ratio,
+        "ratio_spread": spread(row.ratios) if row.ratios else None,
         "target": None
         if target is None
         else {"reach": target.reach.name.lower(), "value": target.value},

@@ -15,7 +15,7 @@ from functools import partial
 from benchmarks.harness.bench import Bench, Player
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.servers import Node, RedisServer
-from benchmarks.harness.wire import KEY_SPACE, random_sets
+from benchmarks.harness.wire import KEY_SPACE, Ring, random_sets
 from benchmarks.single_node.throughput import COMMANDS, drive
 
 CONNECTIONS = (1, 50, 500)
@@ -34,10 +34,15 @@ def run(bench: Bench) -> Iterator[Row]:
             redis = running.enter_context(bench.redis(theirs))
             if redis is not None:
                 servers[theirs] = redis
+        rings = {
+            server: random_sets(server.dialect, 1, KEY_SPACE, COMMANDS, random.Random(1))
+            for server in servers.values()
+        }
         for count in CONNECTIONS:
             bench.say(f"durability, {count} connections")
             players: list[Player] = [
-                (server, partial(_drive, bench, server, count)) for server in servers.values()
+                (server, partial(_drive, bench, server, count, ring))
+                for server, ring in rings.items()
             ]
             sides = dict(zip(servers, bench.turns(players), strict=True))
             yield from _rows(sides, count)
@@ -51,6 +56,5 @@ def _rows(sides: dict[str, Side], count: int) -> Iterator[Row]:
         yield Row(f"{name}-{count}", title, "/s", sides[ours], sides.get(theirs))
 
 
-def _drive(bench: Bench, server: Server, count: int) -> float:
-    ring = random_sets(server.dialect, 1, KEY_SPACE, COMMANDS, random.Random(count))
+def _drive(bench: Bench, server: Server, count: int, ring: Ring) -> float:
     return drive(bench, server.connect(count), ring)

@@ -2,77 +2,105 @@
 
 The node's watchers are WebSocket connections, and receive two text frames for a change: ``changed``
 and ``changed-version``. The watchers of Redis are subscribers over TCP, and receive one message.
-Either counts as one delivery. A round begins with the write, and ends when the last watcher has its
-event.
+Either counts as one delivery. The next write is sent when the last watcher has its event.
 """
 
 from __future__ import annotations
 
 import socket
 import statistics
-from collections.abc import Iterator
-from functools import partial
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
 
-from benchmarks.harness.bench import Bench, Player
+from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import Node, RedisServer, closing_all
 from benchmarks.harness.wire import Request, Ring, once, resp, value_of
 
-TOPIC = b"fan"
+TOPIC = b"fan/1"
 EVENT_LINES = 2
 MESSAGE_LINES = 7
+WARM_UP_WRITES = 20
+"""The writes before each turn. Linux acknowledges the first 16 segments after an idle time at once,
+which makes them cost more. That would favor the server that also had the previous turn."""
 PONG = b"\x8a\x80\0\0\0\0"
 """An empty WebSocket pong frame, with which a client keeps its connection alive."""
 
 
-def run(bench: Bench, node: Node, redis: RedisServer | None) -> Iterator[Row]:
-    """For each number of watchers, measure the events delivered per second, and the time from a
-    write until the last watcher has its event."""
-    for watchers in bench.settings.watchers:
-        bench.say(f"fan-out to {watchers:,} watchers")
-        with (
-            closing_all(node.connect_web(watchers, b"watch " + TOPIC)) as listening,
-            closing_all(node.connect(1)) as (writer,),
-            closing_all(redis.subscribe(watchers, TOPIC) if redis else []) as subscribed,
-            closing_all(redis.connect(1) if redis else []) as publishers,
-        ):
-            set_it = once(node.dialect.set(TOPIC, value_of(1)))
-            ours = _channels(Channel(writer, set_it), listening, EVENT_LINES)
-            rounds = max(10, bench.settings.deliveries // watchers)
-            times: list[list[float]] = [[], []]
-            players: list[Player] = [(node, partial(_our_turn, bench, ours, rounds, times[0]))]
-            if redis is not None:
-                publish = once(Request(resp(b"PUBLISH", TOPIC, value_of(1)), 1, 0))
-                theirs = _channels(Channel(publishers[0], publish), subscribed, MESSAGE_LINES)
-                players.append((redis, partial(_turn, bench, theirs, rounds, times[1])))
-            sides = bench.turns(players)
-        title = f"Fan-out, {watchers:,} watchers"
-        yield Row(f"fanout-{watchers}", title, "/s", sides[0], *sides[1:])
-        spans = [Side([statistics.median(series) * 1000]) for series in times if series]
-        yield Row(f"fanout-{watchers}-time", "  write to last delivery", "ms", *spans)
+def classic_watchers(node: Node, count: int) -> tuple[list[socket.socket], Ring]:
+    """Connect watchers of ``TOPIC``, and return them with the description of one event."""
+    return node.connect_web(count, b"watch " + TOPIC), Ring([], 0, EVENT_LINES, 0)
 
 
-def _channels(writer: Channel, listening: list[socket.socket], lines: int) -> list[Channel]:
-    listen = Ring([], 0, lines, 0)
-    return [writer, *(Channel(connection, listen) for connection in listening)]
+class FanOut:
+    """A writer and its watchers on one server.
 
-
-def _our_turn(bench: Bench, channels: list[Channel], rounds: int, times: list[float]) -> float:
-    """Send a pong from each watcher, and then run :func:`_turn`.
-
-    The watchers do not respond to pings, and a node disconnects a client that is silent for 40 s.
+    :param opened: receives the connections, and closes them.
+    :param watch: connects the watchers if the server is a node.
     """
-    for channel in channels[1:]:
-        channel.socket.sendall(PONG)
-    return _turn(bench, channels, rounds, times)
+
+    def __init__(
+        self,
+        bench: Bench,
+        server: Node | RedisServer,
+        count: int,
+        opened: ExitStack,
+        watch: Callable[[Node, int], tuple[list[socket.socket], Ring]] = classic_watchers,
+    ) -> None:
+        self.server = server
+        self._engine = bench.engine
+        self._writes = max(10, bench.settings.deliveries // 2 // count)
+        if isinstance(server, Node):
+            self._watchers, event = watch(server, count)
+            write = server.dialect.set(TOPIC, value_of(1))
+        else:
+            self._watchers = server.subscribe(count, TOPIC)
+            event = Ring([], 0, MESSAGE_LINES, 0)
+            write = Request(resp(b"PUBLISH", TOPIC, value_of(1)), 1, 0)
+        (writer,) = server.connect(1)
+        opened.enter_context(closing_all([writer, *self._watchers]))
+        self._channels = [Channel(writer, once(write))]
+        self._channels += [Channel(watcher, event) for watcher in self._watchers]
+
+    def rate(self) -> float:
+        """Write without pauses, and return the events that are delivered per second."""
+        self._warm_up()
+        times = self._engine.deliver(self._channels, self._writes)
+        return len(self._watchers) * self._writes / sum(times)
+
+    def paced_delay(self) -> float:
+        """Write at most 100 times a second; return the median milliseconds to the last delivery."""
+        self._warm_up()
+        times: list[float] = []
+        for _ in range(self._writes):
+            due = time.monotonic() + 0.01
+            times += self._engine.deliver(self._channels, 1)
+            time.sleep(max(0.0, due - time.monotonic()))
+        return statistics.median(times) * 1000
+
+    def _warm_up(self) -> None:
+        # A node disconnects a client that is silent for 40 s. It reads the pongs before the turn.
+        if isinstance(self.server, Node):
+            for watcher in self._watchers:
+                watcher.sendall(PONG)
+        self._engine.deliver(self._channels, WARM_UP_WRITES)
 
 
-def _turn(bench: Bench, channels: list[Channel], rounds: int, times: list[float]) -> float:
-    """Write the key ``rounds`` times, and return the events delivered per second.
+def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
+    """For each number of watchers, measure the events delivered per second.
 
-    The seconds from each write to its last delivery are appended to ``times``.
+    :param earlier: the source tree of an earlier revision that takes the place of Redis, if any.
     """
-    taken = bench.engine.deliver(channels, rounds)
-    times.extend(taken)
-    return (len(channels) - 1) * rounds / sum(taken)
+    with bench.node() as node, bench.baseline(earlier) as baseline:
+        servers = [server for server in (node, baseline) if server is not None]
+        for count in bench.settings.watchers:
+            bench.say(f"fan-out to {count:,} watchers")
+            with ExitStack() as opened:
+                loads = [FanOut(bench, server, count, opened) for server in servers]
+                rates = bench.turns([(load.server, load.rate) for load in loads])
+            yield Row(f"fanout-{count}", f"Fan-out, {count:,} watchers", "/s", *rates)
+            delays = [Side([1000 * count / rate for rate in side.rounds]) for side in rates]
+            yield Row(f"fanout-{count}-time", "  write to last delivery, mean", "ms", *delays)

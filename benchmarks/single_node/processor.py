@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from benchmarks.harness import sets
-from benchmarks.harness.bench import Bench
+from benchmarks.harness.bench import Bench, alternate
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import DATABASE, TOKEN, Node, closing_all
@@ -161,39 +161,48 @@ def _commands(
     return load
 
 
-def _classic_watchers(node: Node) -> tuple[list[socket.socket], Ring]:
-    return node.connect_web(WATCHERS, b"watch fan/1"), Ring([], 0, fanout.EVENT_LINES, 0)
+def _classic_watchers(node: Node, room: str) -> tuple[list[socket.socket], Ring]:
+    return node.connect_web(WATCHERS, f"watch {room}/1".encode()), Ring(
+        [], 0, fanout.EVENT_LINES, 0
+    )
 
 
-def _json_watchers(node: Node) -> tuple[list[socket.socket], Ring]:
-    return [json_dialect.connect(node, "fan/*") for _ in range(WATCHERS)], json_dialect.CHANGE
+def _json_watchers(node: Node, room: str) -> tuple[list[socket.socket], Ring]:
+    return [json_dialect.connect(node, f"{room}/*") for _ in range(WATCHERS)], json_dialect.CHANGE
 
 
-def _streams(node: Node) -> tuple[list[socket.socket], Ring]:
+def _streams(node: Node, room: str) -> tuple[list[socket.socket], Ring]:
     streams = _http(node, WATCHERS)
     for stream in streams:
-        request = _HEAD % (b"GET", DATABASE, b"events?watch=fan/*", TOKEN) + b"\r\n"
+        request = _HEAD % (b"GET", DATABASE, f"events?watch={room}/*".encode(), TOKEN) + b"\r\n"
         json_dialect.call(stream, request, b'"reset":')
     # The load generator detects an event by counting its two closing braces. The keep-alive
     # messages of an idle stream have none, so they are not counted.
     return streams, Ring([], 0, 2, 0, b"}")
 
 
-def _deliveries(watch: Callable[[Node], tuple[list[socket.socket], Ring]]) -> Load:
+def _deliveries(watch: Callable[[Node, str], tuple[list[socket.socket], Ring]], room: str) -> Load:
     """Return a workload in which one client writes a key, and waits until all watchers have the
-    event."""
+    event.
+
+    :param room: the prefix of the key, which keeps two workloads on one node apart.
+    """
 
     @contextmanager
     def load(bench: Bench, nodes: Sequence[Node]) -> Iterator[Turn]:
         node = nodes[-1]
-        watchers, event = watch(node)
+        watchers, event = watch(node, room)
         rounds = max(1, bench.settings.deliveries // 25 // WATCHERS)
         with closing_all([*node.connect(1), *watchers]) as (writer, *_):
-            channels = [Channel(writer, once(node.dialect.set(b"fan/1", value_of(1))))]
+            channels = [Channel(writer, once(node.dialect.set(f"{room}/1".encode(), value_of(1))))]
             channels += [Channel(watcher, event) for watcher in watchers]
-            yield partial(
-                cost, nodes, partial(bench.engine.deliver, channels, rounds), rounds * WATCHERS
-            )
+
+            def turn() -> float:
+                deliver = partial(bench.engine.deliver, channels)
+                deliver(fanout.WARM_UP_WRITES)
+                return cost(nodes, partial(deliver, rounds), rounds * WATCHERS)
+
+            yield turn
 
     return load
 
@@ -205,9 +214,9 @@ LOADS: dict[str, tuple[str, Load]] = {
     "set-16": ("  depth 16", _commands(_classic, _set, 16, share=5)),
     "get-1": ("Classic get, depth 1", _commands(_classic, _get)),
     "get-16": ("  depth 16", _commands(_classic, _get, 16, share=5)),
-    "fanout": ("Delivery to a classic watcher", _deliveries(_classic_watchers)),
-    "fanout-json": ("Delivery to a JSON watcher", _deliveries(_json_watchers)),
-    "events": ("Server-sent event", _deliveries(_streams)),
+    "fanout": ("Delivery to a classic watcher", _deliveries(_classic_watchers, "classic")),
+    "fanout-json": ("Delivery to a JSON watcher", _deliveries(_json_watchers, "json")),
+    "events": ("Server-sent event", _deliveries(_streams, "events")),
     "once": ("JSON set with once", _commands(_json, _ONCE, share=50)),
     "rest": ("REST PUT", _ALONE(_http, _put)),
     "increment": ("Classic increment, depth 16", _commands(_classic, _increment, 16)),
@@ -233,15 +242,8 @@ FORWARDED: dict[str, tuple[str, Load]] = {
 
 def take_turns(turns: Sequence[Turn], rounds: int) -> list[Side]:
     """Call each measuring function ``rounds`` times in rotation, and return the results of each."""
-    figures: list[list[float]] = [[] for _ in turns]
-    order = list(zip(turns, figures, strict=True))
-    for _ in range(rounds + 1):
-        for turn, series in order:
-            series.append(turn())
-        # Alternate the order, because the load that runs first may find colder caches.
-        order.reverse()
     # Discard each function's first result, because that extra call only warms the node up.
-    return [Side(series[1:]) for series in figures]
+    return [Side(series[1:]) for series in alternate(turns, rounds + 1)]
 
 
 def _row(bench: Bench, name: str, title: str, *players: tuple[Load, Sequence[Node]]) -> Row:
@@ -268,3 +270,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
             for name, (title, load) in loads.items():
                 players = [(load, nodes) for nodes in replica_sets]
                 yield _row(bench, f"processor-{name}", title, *players)
+            if loads is LOADS and earlier is None:
+                players = [(LOADS[name][1], replica_sets[0]) for name in ("fanout-json", "fanout")]
+                title = "Delivery to a JSON watcher, beside a classic one"
+                yield _row(bench, "processor-dialects", title, *players)

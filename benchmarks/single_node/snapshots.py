@@ -10,14 +10,16 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
-from benchmarks.harness.bench import Bench
-from benchmarks.harness.figures import Row, Side
+from benchmarks.harness.bench import Bench, alternate
+from benchmarks.harness.figures import ENOUGH_ROUNDS, Row, Side
 from benchmarks.harness.load import Channel
-from benchmarks.harness.servers import DATABASE, Node, closing_all
+from benchmarks.harness.servers import DATABASE, Node, RedisServer, closing_all
 from benchmarks.harness.wire import once, value_of
 from benchmarks.single_node.million import read_some, under_load
+from benchmarks.single_node.processor import until_idle
 from benchmarks.single_node.throughput import fill
 
 SETTINGS = {"NUN_DECLUTTER_INTERVAL": "1000000", "NUN_MAX_OP_LOG_SIZE": "8GiB"}
@@ -37,19 +39,29 @@ def run(bench: Bench) -> Iterator[Row]:
         for changed in (10, count // 100):
             yield _bytes_written(bench, node, changed)
         yield from _backup(bench, node)
-        bench.say("loading a snapshot")
-        node.stop()
-        ours = Side([node.start()])
-        read_some(bench, node)
-    theirs = None
+        yield _loading(bench, node)
+
+
+def _loading(bench: Bench, node: Node) -> Row:
+    """Restart a filled node in alternation with a Redis that has the same keys."""
+
+    def restart(server: Node | RedisServer) -> float:
+        server.stop()
+        seconds = server.start()
+        read_some(bench, server)
+        until_idle(node)
+        return seconds
+
+    bench.say("loading a snapshot")
+    count = bench.settings.keys
+    turns = [partial(restart, node)]
     with bench.redis("off") as redis:
         if redis is not None:
             fill(bench, redis, count)
             redis.save()
-            redis.stop()
-            theirs = Side([redis.start()])
-            read_some(bench, redis)
-    yield Row("snapshot-load", f"Start from a snapshot of {count:,} keys", "s", ours, theirs)
+            turns.append(partial(restart, redis))
+        sides = map(Side, alternate(turns, min(ENOUGH_ROUNDS, bench.settings.rounds)))
+    return Row("snapshot-load", f"Start from a snapshot of {count:,} keys", "s", *sides)
 
 
 def _under_way(bench: Bench, node: Node) -> Iterator[Row]:

@@ -1,6 +1,6 @@
 """The throughput of ``set`` and ``get``, from 50 connections that each have one batch in flight.
 
-Both servers write their logs, and are measured alternately for a few seconds each. The key space
+Both servers write their logs, and are measured alternately in short turns. The key space
 has 100,000 keys, which all exist before the first measurement. Writes over WebSocket are compared
 with Redis writes over TCP at the same pipeline depth.
 """
@@ -11,6 +11,7 @@ import random
 import socket
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row
@@ -26,12 +27,16 @@ TITLES = {"set": "TCP set", "get": "TCP get", "ws": "WebSocket set"}
 Server = Node | RedisServer
 
 
-def run(bench: Bench, ours: Node, other: Server | None, groups: set[str]) -> Iterator[Row]:
+def run(bench: Bench, earlier: Path | None = None, *, groups: set[str]) -> Iterator[Row]:
     """Measure the throughput of ``set`` and ``get`` over TCP, and of ``set`` over WebSocket.
 
-    :param other: the baseline: Redis, another node, or None.
+    :param earlier: the source tree of an earlier revision that takes the place of Redis, if any.
     """
-    servers = [server for server in (ours, other) if server is not None]
+    with bench.node() as node, bench.baseline(earlier) as baseline:
+        yield from _rows(bench, [node, baseline] if baseline else [node], groups)
+
+
+def _rows(bench: Bench, servers: list[Server], groups: set[str]) -> Iterator[Row]:
     for server in servers:
         fill(bench, server, KEY_SPACE)
     for group in TITLES:
@@ -72,8 +77,7 @@ def _drive(bench: Bench, server: Server, web: bool, ring: Ring) -> float:
 
 
 def drive(bench: Bench, connections: list[socket.socket], ring: Ring, part: int = 1) -> float:
-    """Send the batches for the configured time, close the connections, and return the operations
-    per second.
+    """Send batches for one turn, close the connections, and return the operations per second.
 
     :param part: the connections start at offsets within the first ``1 / part`` of the batches.
     """
@@ -84,5 +88,5 @@ def drive(bench: Bench, connections: list[socket.socket], ring: Ring, part: int 
             Channel(connection, ring, start=number * step)
             for number, connection in enumerate(connections)
         ]
-        outcome = bench.engine.drive(channels, bench.settings.seconds)
+        outcome = bench.engine.drive(channels, bench.settings.seconds / 2)
     return sum(outcome.batches) * ring.depth / outcome.seconds

@@ -25,8 +25,8 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.harness.audience import Audience, Page, Params
-from benchmarks.harness.bench import Bench, Player
-from benchmarks.harness.figures import Row, Side, percentile
+from benchmarks.harness.bench import Bench, Player, alternate
+from benchmarks.harness.figures import ENOUGH_ROUNDS, Row, Side, percentile
 from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ServerError
 from tests.support.inputs.attacks import Caller, put_cards
 from tests.support.inputs.board import BOARD_RULES
@@ -74,7 +74,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         yield from ours
     else:
         for row, theirs in zip(ours, list(_event(bench, earlier)), strict=True):
-            yield replace(row, redis=theirs.ours)
+            yield replace(row, baseline=theirs.ours)
     trees = [None] if earlier is None else [None, earlier]
     yield _idle_watchers(bench, trees, "query", "the top 20", TOP_CARDS)
     yield _idle_watchers(bench, trees, "pattern", "a pattern", {"patterns": ["cards/*"]})
@@ -400,20 +400,24 @@ def _tls_beside_plain(bench: Bench) -> Iterator[Row]:
     """
     count = min(IDLE_WATCHERS, bench.settings.pages)
     rate = min(STEADY_VOTES, count / 2)
-    seconds = bench.settings.seconds * bench.settings.rounds
+    seconds = 3 * bench.settings.seconds
     title = f"{count:,} watchers and {rate:g} votes a second, TLS beside plain"
     bench.say(title)
-    shares = []
-    delays = []
-    for tls in (True, False):
+
+    def measure(tls: bool) -> tuple[Side, Side]:
         with _watchers(bench, None, count=count, watch=TOP_CARDS, tls=tls) as (node, audience):
             ballot = _Ballot(audience, rate, seconds)
             busy = bench.sample(node, partial(audience.run, seconds))
             audience.run(_patience(bench), ballot.is_over)
-            shares.append(Side([100 * busy.cpu], busy.cpu, busy.generator))
-            delays.append(_p99(ballot.all_delays()))
-    yield Row("crowd-tls", f"{title}: share of a core", "%", *shares)
-    yield Row("crowd-tls-delivery", f"{title}: delay of a delivery, p99", "ms", *delays)
+            return Side([100 * busy.cpu], busy.cpu, busy.generator), _p99(ballot.all_delays())
+
+    turns = [partial(measure, tls=True), partial(measure, tls=False)]
+    encrypted, plain = alternate(turns, min(ENOUGH_ROUNDS, bench.settings.rounds))
+    for (tls_share, tls_delay), (share, delay) in zip(encrypted, plain, strict=True):
+        yield Row("crowd-tls", f"{title}: share of a core", "%", tls_share, share)
+        yield Row(
+            "crowd-tls-delivery", f"{title}: delay of a delivery, p99", "ms", tls_delay, delay
+        )
 
 
 # -- one write to idle watchers --------------------------------------------------------------------

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from benchmarks.harness.bench import Bench
+from benchmarks.harness.bench import Bench, alternate
 from benchmarks.harness.figures import Row, Side, percentile
 from benchmarks.harness.load import Channel, Outcome
 from benchmarks.harness.servers import (
@@ -56,7 +56,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     """Measure the node beside Redis, or beside the revision in the directory ``earlier``."""
     # The targets depend on the baseline, so the names of the rows do too.
     prefix = "delivery-compared" if earlier else "delivery"
-    with bench.node() as node, bench.node(earlier) if earlier else bench.redis() as baseline:
+    with bench.node() as node, bench.baseline(earlier) as baseline:
         servers = [server for server in (node, baseline) if server is not None]
         for server in servers:
             if isinstance(server, Node):
@@ -65,9 +65,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
             bench.say(f"delivery to {count:,} watchers")
             with ExitStack() as opened:
                 workloads = [_Workload(bench, server, count, opened) for server in servers]
-                for _ in range(bench.settings.rounds):
-                    for workload in workloads:
-                        workload.measure()
+                alternate([workload.measure for workload in workloads], bench.settings.rounds)
             for name, (title, unit) in ROWS.items():
                 sides = [Side(workload.figures[name]) for workload in workloads]
                 yield Row(f"{prefix}-{count}-{name}", title.format(count), unit, *sides)

@@ -12,14 +12,15 @@ import re
 import selectors
 import signal
 import socket
-import statistics
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from typing import Any
 
-from benchmarks.harness.bench import Bench, Player
+from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side, percentile
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import (
@@ -33,13 +34,10 @@ from benchmarks.harness.servers import (
 )
 from benchmarks.harness.wire import (
     KEY_SPACE,
-    Request,
     Ring,
     frame,
     once,
     random_sets,
-    resp,
-    value_of,
 )
 from benchmarks.single_node import fanout, throughput
 from benchmarks.web_pages import reconnect
@@ -115,44 +113,23 @@ def _many_patterns(bench: Bench, node: Node) -> Iterator[Row]:
 # -- watchers --------------------------------------------------------------------------------------
 
 
-def _fan_out(bench: Bench, node: Node) -> Iterator[Row]:
-    def turn(channels: list[Channel], is_ours: bool, is_paced: bool) -> float:
-        for channel in channels[1:] if is_ours else ():
-            channel.socket.sendall(fanout.PONG)
-        rounds = bench.settings.deliveries // WATCHERS
-        if not is_paced:
-            return WATCHERS * rounds / sum(bench.engine.deliver(channels, rounds))
-        times: list[float] = []
-        for _ in range(rounds):
-            due = time.monotonic() + 0.01
-            times += bench.engine.deliver(channels, 1)
-            time.sleep(max(0.0, due - time.monotonic()))
-        return statistics.median(times) * 1000
+def _pattern_watchers(node: Node, count: int) -> tuple[list[socket.socket], Ring]:
+    return [connect(node, "fan/*") for _ in range(count)], CHANGE
 
-    with (
-        bench.redis() as redis,
-        closing_all(
-            [*node.connect(1), *(connect(node, "fan/*") for _ in range(WATCHERS))]
-        ) as pages,
-        closing_all(
-            [*redis.connect(1), *redis.subscribe(WATCHERS, b"fan")] if redis else []
-        ) as rest,
-    ):
-        write = once(node.dialect.set(b"fan/1", value_of(1)))
-        publish = once(Request(resp(b"PUBLISH", b"fan", value_of(1)), 1, 0))
-        published = Ring([], 0, fanout.MESSAGE_LINES, 0)
-        ours = [Channel(page, CHANGE if at else write) for at, page in enumerate(pages)]
-        theirs = [
-            Channel(connection, published if at else publish) for at, connection in enumerate(rest)
+
+def run_fan_out(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
+    """Measure the fan-out of a pattern beside Redis, or beside the revision in ``earlier``."""
+    bench.say("JSON dialect: fan-out")
+    with bench.node() as node, bench.baseline(earlier) as baseline, ExitStack() as opened:
+        loads = [
+            fanout.FanOut(bench, server, WATCHERS, opened, _pattern_watchers)
+            for server in (node, baseline)
+            if server is not None
         ]
-        for is_paced, name, title, unit in (
-            (False, "patterns-fanout", "Fan-out, 1,000 watchers of a pattern", "/s"),
-            (True, "patterns-latency", "  write to last delivery, 100 writes/s", "ms"),
-        ):
-            players: list[Player] = [(node, partial(turn, ours, True, is_paced))]
-            if redis is not None:
-                players.append((redis, partial(turn, theirs, False, is_paced)))
-            yield Row(name, title, unit, *bench.turns(players))
+        rates = bench.turns([(load.server, load.rate) for load in loads])
+        yield Row("patterns-fanout", "Fan-out, 1,000 watchers of a pattern", "/s", *rates)
+        delays = bench.turns([(load.server, load.paced_delay) for load in loads])
+        yield Row("patterns-latency", "  write to last delivery, 100 writes/s", "ms", *delays)
 
 
 def _stalled_reader(bench: Bench, node: Node) -> Iterator[Row]:
@@ -287,7 +264,7 @@ def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
 
 
 GROUPS = {
-    "patterns": (_many_patterns, _fan_out, _stalled_reader),
+    "patterns": (_many_patterns, _stalled_reader),
     "resume": (_return_after_a_kill, _first_state),
     "expiry": (_expiry,),
 }

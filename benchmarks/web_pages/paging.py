@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 import time
 from collections.abc import Iterator
 from itertools import count
@@ -74,7 +75,7 @@ def _microseconds_of_messages(site: Site) -> Side:
         site.back_end.call("set", **message)
         samples.append((time.process_time() - began) * 1e6)
         site.back_end.call("remove", key=message["key"])
-    return Side(samples)
+    return Side([statistics.median(samples)])
 
 
 def run(bench: Bench) -> Iterator[Row]:

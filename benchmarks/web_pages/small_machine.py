@@ -219,7 +219,7 @@ def _measure(bench: Bench, tree: Path) -> dict[str, Side]:
         return {
             "idle": Side([server.anonymous_memory() / MIB]),
             "application": Side([server.anonymous_memory("nuntwist.app.process") / MIB]),
-            "outage": Side([_outage(server, tree) for _ in range(bench.settings.rounds)]),
+            "outage": Side([_outage(server, tree) for _ in range(min(3, bench.settings.rounds))]),
             "visitor": Side([_left_by_visitor(server, bench.settings.hostile)]),
         }
 

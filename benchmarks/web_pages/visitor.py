@@ -16,13 +16,14 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlencode
 
 import psutil
 
-from benchmarks.harness.bench import Bench
+from benchmarks.harness.bench import Bench, alternate
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.servers import PATIENCE, ServedApplication, ServerError
 from tests.support.browsers.domain import Mail, served
@@ -191,8 +192,8 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     with served(Mail) as mail, ThreadPoolExecutor(AT_ONCE) as pool, contextlib.ExitStack() as stack:
         servers = [stack.enter_context(_template(bench, tree, mail).running()) for tree in trees]
         sites = [VisitedSite(server, pool) for server in servers]
-        for site in sites * bench.settings.rounds:
-            site.measure(math.ceil(bench.settings.seconds / VISIT_SECONDS))
+        visits = math.ceil(bench.settings.seconds / VISIT_SECONDS)
+        alternate([partial(site.measure, visits) for site in sites], bench.settings.rounds)
     for name, title, steps, processes in ROWS:
         yield Row(f"visitor-{name}", title, "ms", *(site.side(steps, processes) for site in sites))
 

@@ -9,6 +9,7 @@ import random
 import socket
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -20,10 +21,20 @@ from benchmarks.cluster import failover, lag
 from benchmarks.cluster.replication import with_wait
 from benchmarks.cluster.sync import Probe
 from benchmarks.harness import sets
-from benchmarks.harness.bench import QUICK, Sample, Settings, side
-from benchmarks.harness.figures import TARGETS, Reach, Row, Side, Target, percentile
+from benchmarks.harness.bench import QUICK, Bench, Sample, Settings, alternate, side
+from benchmarks.harness.figures import (
+    TARGETS,
+    Reach,
+    Row,
+    Side,
+    Target,
+    percentile,
+    pool_rows,
+    spread,
+)
 from benchmarks.harness.load import Channel, LoadError, Outcome, check
-from benchmarks.harness.report import goal, number, row_as_data, shares, table
+from benchmarks.harness.report import cells, goal, number, row_as_data, shares, table
+from benchmarks.harness.section import Section
 from benchmarks.harness.servers import Node, ServerError
 from benchmarks.harness.wire import (
     NunTcp,
@@ -153,27 +164,54 @@ class TestFigures:
         with pytest.raises(ValueError, match="no values"):
             percentile([], 0.5)
 
-    def test_a_row_compares_the_medians(self) -> None:
-        row = Row("set-1", "TCP set", "/s", Side([1.0, 50.0, 40.0]), Side([80.0, 100.0, 9000.0]))
-        assert row.ratio == 0.4
-        assert row.reached is False
+    def test_a_ratio_is_the_median_of_the_ratios_of_the_rounds(self) -> None:
+        row = Row("set-1", "", "/s", Side([20.0, 25.0, 50.0]), Side([40.0, 100.0, 100.0]))
+        assert row.ratio == 0.5
 
-    @pytest.mark.parametrize(("ours", "reached"), [(45.0, True), (44.9, False)])
-    def test_a_ratio_target_is_reached_at_exactly_its_value(
-        self, ours: float, reached: bool
+    @pytest.mark.parametrize(
+        ("count", "ranks"),
+        [(1, (1, 1)), (5, (1, 5)), (8, (1, 8)), (9, (2, 8)), (15, (4, 12)), (100, (40, 61))],
+    )
+    def test_the_spread_matches_the_tables_of_the_sign_test(
+        self, count: int, ranks: tuple[int, int]
     ) -> None:
-        assert TARGETS["set-1"].value == 0.45
-        assert Row("set-1", "", "/s", Side([ours]), Side([100.0])).reached is reached
+        assert spread(range(count, 0, -1)) == ranks
 
-    @pytest.mark.parametrize(("ours", "reached"), [(10.0, True), (10.1, False)])
-    def test_an_absolute_target_needs_no_redis_figure(self, ours: float, reached: bool) -> None:
-        assert Row("pause-load", "", "ms", Side([ours])).reached is reached
+    @pytest.mark.parametrize(
+        ("name", "met", "missed"),
+        [
+            ("set-1", 45.0, 44.9),
+            ("patterns-latency", 130.0, 130.1),
+            ("pause-load", 10.0, 10.1),
+            ("delivery-1000-bulk", 50.0, 49.9),
+        ],
+    )
+    @pytest.mark.parametrize(
+        ("misses", "verdict"), [(3, "yes"), (4, "unclear"), (11, "unclear"), (12, "NO")]
+    )
+    def test_a_target_inside_the_spread_is_unclear(
+        self, name: str, met: float, missed: float, misses: int, verdict: str
+    ) -> None:
+        ours = Side([missed] * misses + [met] * (15 - misses))
+        assert Row(name, "", "ms", ours, Side([100.0] * 15)).reached == verdict
 
-    @pytest.mark.parametrize(("ours", "reached"), [(50.0, True), (49.9, False)])
-    def test_an_absolute_target_can_be_a_minimum(self, ours: float, reached: bool) -> None:
-        row = Row("delivery-1000-bulk", "", "%", Side([ours]))
-        assert row.reached is reached
-        assert goal(row.target, row.unit) == ">= 50 %"
+    @pytest.mark.parametrize(
+        ("waits", "verdict"),
+        [([5], "yes"), ([6], "unclear"), ([20] * 4, "unclear"), ([21], "NO"), ([11] * 5, "NO")],
+    )
+    def test_few_times_decide_only_a_distant_target(self, waits: list[float], verdict: str) -> None:
+        assert Row("pause-load", "", "ms", Side(waits)).reached == verdict
+
+    @pytest.mark.parametrize(("size", "verdict"), [(145, "yes"), (146, "NO")])
+    def test_one_measurement_decides_a_size(self, size: float, verdict: str) -> None:
+        assert Row("small-idle", "", "MiB", Side([size])).reached == verdict
+
+    def test_the_rows_of_several_runs_are_pooled_by_name(self) -> None:
+        first = Row("a", "", "s", Side([1, 2], cpu=0.5, notes={"count": 1}), Side([5, 6]))
+        second = Row("a", "", "s", Side([3], cpu=1.0, notes={"count": 3}), Side([7]))
+        other = Row("b", "", "s", Side([4]))
+        both = Row("a", "", "s", Side([1, 2, 3], cpu=0.75, notes={"count": 2}), Side([5, 6, 7]))
+        assert pool_rows([first, other, second]) == [both, other]
 
     def test_a_row_without_a_comparison_or_target_has_no_verdict(self) -> None:
         assert Row("set-1", "", "/s", Side([1.0])).reached is None
@@ -183,6 +221,44 @@ class TestFigures:
     def test_samples_are_summarised_by_their_medians(self) -> None:
         created = side([Sample(10.0, 0.9, 0.5), Sample(30.0, 1.0, 0.1), Sample(20.0, 0.95, 0.2)])
         assert (created.figure, created.cpu, created.generator) == (20.0, 0.95, 0.2)
+
+
+class TestRuns:
+    @staticmethod
+    def bench(settings: Settings) -> Bench:
+        engine: Any = None
+        return Bench(Path("data"), Path("new"), engine, settings, None, True, print)
+
+    def test_the_order_of_the_turns_is_reversed_after_each_round(self) -> None:
+        turn = itertools.count().__next__
+        assert alternate([turn, turn], 3) == [[0, 3, 4], [1, 2, 5]]
+
+    @pytest.mark.parametrize(
+        ("settings", "shares"),
+        [(Settings(), [3] * 5), (Settings(runs=2), [8, 8]), (Settings(rounds=2), [1, 1])],
+    )
+    def test_the_rounds_are_divided_among_the_runs(
+        self, settings: Settings, shares: list[int]
+    ) -> None:
+        def measure(bench: Bench) -> Iterator[Row]:
+            yield Row("a", "", "s", Side([bench.settings.rounds]))
+
+        rows = Section("", set(), measure).rows(self.bench(settings), None)
+        assert [row.ours.figure for row in rows] == shares
+
+    def test_whole_runs_alternate_with_an_earlier_revision(self) -> None:
+        trees = []
+        directories = set()
+
+        def measure(bench: Bench) -> Iterator[Row]:
+            trees.append(bench.tree.name)
+            directories.add(bench.fresh_directory())
+            yield Row("a", "", "s", Side([len(trees)]))
+
+        rows = Section("", set(), measure, runs=2).rows(self.bench(Settings()), Path("old"))
+        assert pool_rows(rows) == [Row("a", "", "s", Side([1, 4]), Side([2, 3]))]
+        assert trees == ["new", "old", "old", "new"]
+        assert len(directories) == 4
 
 
 class TestCheck:
@@ -199,21 +275,33 @@ class TestCheck:
 
 class TestReport:
     rows = (
-        Row("set-1", "TCP set", "/s", Side([90_000.0], 1.0, 0.4), Side([180_000.0], 0.99, 0.7)),
-        Row("pause-load", "Longest wait", "ms", Side([12.34])),
+        Row("set-1", "TCP set", "/s", Side([90e3] * 5, 1.0, 0.4), Side([180e3] * 5, 0.99, 0.7)),
+        Row("pause-load", "Longest wait", "ms", Side([22.34])),
     )
 
     def test_the_table_aligns_figures_ratios_and_verdicts(self) -> None:
         assert table(self.rows).splitlines() == [
-            "| measure      | nuntwist |     Redis | ratio | to reach | reached "
+            "| measure      | nuntwist |     Redis | ratio |       spread | rounds "
+            "| to reach | reached "
             "| cpu % nuntwist/load | cpu % Redis/load |",
-            "| ------------ | -------: | --------: | ----: | -------: | ------: "
+            "| ------------ | -------: | --------: | ----: | -----------: | -----: "
+            "| -------: | ------: "
             "| ------------------: | ---------------: |",
-            "| TCP set      | 90,000/s | 180,000/s |  0.50 |  >= 0.45 |     yes "
+            "| TCP set      | 90,000/s | 180,000/s |  0.50 | 0.50 to 0.50 |      5 "
+            "|  >= 0.45 |     yes "
             "|              100/40 |            99/70 |",
-            "| Longest wait |  12.3 ms |         - |       | <= 10 ms |      NO "
+            "| Longest wait |  22.3 ms |         - |       |              |      1 "
+            "| <= 10 ms |      NO "
             "|                     |                  |",
         ]
+
+    def test_a_ratio_that_misses_its_target_is_not_rounded_to_it(self) -> None:
+        row = Row("patterns-latency", "", "ms", Side([1.3004] * 5), Side([1.0] * 5))
+        assert cells(row, True)[3:8] == ["1.3004", "1.3004 to 1.3004", "5", "<= 1.30", "NO"]
+
+    def test_an_absolute_target_adds_the_spread_of_the_result(self) -> None:
+        row = Row("delivery-1000-bulk", "", "%", Side([40, 60]), Side([20, 20]))
+        assert cells(row, True)[4:8] == ["2.00 to 3.00; 40 to 60 %", "2", ">= 50 %", "unclear"]
 
     def test_a_comparison_has_custom_column_names_and_no_targets(self) -> None:
         head = table(self.rows, ("this tree", "v0.1.0"), targets=False).splitlines()[0]
@@ -240,9 +328,9 @@ class TestReport:
         data = json.loads(json.dumps([row_as_data(row) for row in self.rows]))
         assert data[0]["ratio"] == 0.5
         assert data[0]["target"] == {"reach": "ratio", "value": 0.45}
-        assert data[0]["reached"] is True
-        assert data[0]["ours"]["rounds"] == [90_000.0]
-        assert data[1]["redis"] is None
+        assert data[0]["reached"] == "yes"
+        assert data[0]["ours"]["rounds"] == [90e3] * 5
+        assert data[1]["baseline"] is None
 
 
 class TestK6:
@@ -281,7 +369,16 @@ class TestCommandLine:
         assert {name.split("-")[0] for name in TARGETS} <= set(command_line.GROUPS)
         assert {target.reach for target in TARGETS.values()} == set(Reach)
 
-    @pytest.mark.parametrize("arguments", [["--only", "sets"], ["compare"], ["--rounds", "many"]])
+    @pytest.mark.parametrize(
+        "arguments",
+        [
+            ["--only", "sets"],
+            ["compare"],
+            ["--rounds", "many"],
+            ["--runs", "0"],
+            ["compare", "HEAD", "--only", "client"],
+        ],
+    )
     def test_invalid_arguments_exit_with_status_2(
         self, arguments: list[str], capsys: pytest.CaptureFixture[str]
     ) -> None:
@@ -303,7 +400,8 @@ class TestCommandLine:
             yield row
             raise LoadError("closed")
 
-        assert command_line.collect([failing(), iter([row])]) == ([row, row], ["closed"])
+        other = Row("get-1", "", "/s", Side([1.0]))
+        assert command_line.collect([failing(), iter([other])]) == ([row, other], ["closed"])
 
 
 class TestReplicaSets:

@@ -1,6 +1,6 @@
 """Attacks on a node with the tutorial's rules: directly, through a secondary or a worker.
 
-The attacks are those of ``python -m benchmarks --only hostile``, at a small size. These tests check
+The attacks are those of ``python -m benchmarks --only attacks``, at a small size. These tests check
 the responses and the stability of the replica set. The benchmark measures the delays.
 """
 

@@ -1,0 +1,51 @@
+"""Repeats a benchmark on new servers, alone or in alternation with an earlier revision."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from benchmarks.harness.bench import Bench, alternate
+from benchmarks.harness.figures import ENOUGH_ROUNDS, Row
+
+
+@dataclass(frozen=True)
+class Section:
+    """One table of the results, and the benchmark that measures it.
+
+    :ivar groups: the names with which ``--only`` selects it.
+    :ivar measure: takes a ``Bench``, starts its own servers, and yields the rows of one run.
+    :ivar runs: the default number of runs. It is lower for benchmarks that take minutes.
+    :ivar takes_revision: whether ``measure`` takes the source tree of an earlier revision as a
+        second argument, and compares with it by itself. Otherwise whole runs alternate.
+    """
+
+    title: str
+    groups: set[str]
+    measure: Callable[..., Iterator[Row]]
+    runs: int = ENOUGH_ROUNDS
+    takes_revision: bool = False
+
+    def rows(self, bench: Bench, earlier: Path | None) -> Iterator[Row]:
+        """Yield the rows of all runs, which ``pool_rows`` can combine.
+
+        :param earlier: the source tree of the revision that is the baseline, if any.
+        """
+        runs = bench.settings.runs or min(self.runs, bench.settings.rounds)
+        bench = bench.for_one_of(runs)
+        if earlier and not self.takes_revision:
+            yield from self._alternate_runs(bench, earlier, runs)
+            return
+        for _ in range(runs):
+            yield from self.measure(bench, earlier) if earlier else self.measure(bench)
+
+    def _alternate_runs(self, bench: Bench, earlier: Path, runs: int) -> Iterator[Row]:
+        def run(tree: Path) -> list[Row]:
+            return list(self.measure(bench.for_tree(tree)))
+
+        ours, theirs = alternate([partial(run, bench.tree), partial(run, earlier)], runs)
+        for our_rows, their_rows in zip(ours, theirs, strict=True):
+            for our_row, their_row in zip(our_rows, their_rows, strict=True):
+                yield replace(our_row, baseline=their_row.ours)
