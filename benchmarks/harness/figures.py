@@ -141,6 +141,8 @@ TARGETS = {
     "hostile-windows-share": Target(Reach.AT_MOST, 5.0),
     "hostile-windows-elections": Target(Reach.AT_MOST, 0.0),
     "hostile-bounds-refused": Target(Reach.AT_MOST, 0.0),
+    "hostile-bounds-512-refused": Target(Reach.AT_MOST, 0.0),
+    "hostile-bounds-512-memory": Target(Reach.AT_MOST, 200.0),
     "crowd-arrival-missing": Target(Reach.AT_MOST, 0.0),
     "crowd-arrival-connections": Target(Reach.AT_MOST, 1.1),
     "crowd-votes-undone": Target(Reach.AT_MOST, 0.0),

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import statistics
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
 from benchmarks.harness import sets
@@ -26,6 +26,7 @@ from tests.support.inputs.board import BOARD_RULES
 FLOODERS = 16
 WATCH_MEMORY = 832 << 20
 """The most bytes that all watches may take with the default settings, including their loan."""
+SMALL_MACHINE = 512 << 20
 
 
 def parts(bench: Bench) -> Iterator[Iterator[Row]]:
@@ -71,9 +72,11 @@ class _Board:
 
 
 @contextlib.contextmanager
-def _board(bench: Bench, title: str, cards: int, size: int = 1) -> Iterator[_Board]:
+def _board(
+    bench: Bench, title: str, cards: int, size: int = 1, variables: Mapping[str, str] | None = None
+) -> Iterator[_Board]:
     bench.say(title)
-    with sets.nodes(bench, size) as nodes, contextlib.ExitStack() as stack:
+    with sets.nodes(bench, size, variables) as nodes, contextlib.ExitStack() as stack:
         board = _Board(nodes, stack)
         with board.admin() as admin:
             admin.result("set_rules", text=BOARD_RULES)
@@ -187,8 +190,18 @@ def _tree(bench: Bench) -> Iterator[Row]:
 
 def _bounds(bench: Bench) -> Iterator[Row]:
     title = "Queries with long bounds fill the memory"
-    with _board(bench, title, 20) as board:
-        callers, outcomes = attacks.fill_memory(board.connect, WATCH_MEMORY)
+    yield from _fill_with_bounds(bench, "hostile-bounds", title, WATCH_MEMORY, {})
+    title = "The same on a machine of 512 MiB"
+    variables = {"NUN_TOTAL_MEMORY": str(SMALL_MACHINE)}
+    yield from _fill_with_bounds(bench, "hostile-bounds-512", title, SMALL_MACHINE // 4, variables)
+
+
+def _fill_with_bounds(
+    bench: Bench, row_name: str, title: str, budget: int, variables: Mapping[str, str]
+) -> Iterator[Row]:
+    """Send long bounds until the node refuses them, or until they exceed ``budget`` bytes."""
+    with _board(bench, title, 20, variables=variables) as board:
+        callers, outcomes = attacks.fill_memory(board.connect, budget)
         with attacks.reading(callers):
             logins: dict[str, Callable[[], Caller]] = {
                 "admin": board.admin,
@@ -200,8 +213,8 @@ def _bounds(bench: Bench) -> Iterator[Row]:
     bench.say(f"the attack got {dict(outcomes)}")
     what = "of the admin, a token and a visitor, cannot watch"
     side = Side([sum(refused.values())], notes={**refused, **outcomes})
-    yield Row("hostile-bounds-refused", f"{title}: {what}", "clients", side)
-    yield Row("hostile-bounds-memory", f"{title}: memory of the node", "MB", Side([memory / 1e6]))
+    yield Row(f"{row_name}-refused", f"{title}: {what}", "clients", side)
+    yield Row(f"{row_name}-memory", f"{title}: memory of the node", "MB", Side([memory / 1e6]))
 
 
 def _patches(bench: Bench) -> Iterator[Row]:
