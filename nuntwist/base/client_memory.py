@@ -10,8 +10,9 @@ full buffers never end a watch. The rest of the loan is only for buffers.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 LOAN_DIVISOR: Final = 4
 """The unused room of data and indexes is divided by this to get the loan."""
@@ -20,6 +21,8 @@ PRIORITY_PERCENT: Final = 75
 TOLERANCE_PERCENT: Final = 112
 """Memory is taken back only above this part of the loan, so that full buffers have time to drain
 while the data or the watches grow."""
+SPARSE_BYTES: Final = 256
+"""A set or dictionary with more bytes than this for each item is mostly empty."""
 
 
 class IMemoryUse(Protocol):
@@ -79,6 +82,18 @@ class ClientMemory:
         if sum(map(_borrowed, self._uses)) > self.loan * TOLERANCE_PERCENT // 100:
             for use in sorted(filter(_borrowed, self._uses), key=_borrowed, reverse=True):
                 use.take_back()
+
+
+def shrink_if_sparse(table: set[Any] | dict[Any, Any]) -> None:
+    """Rebuild a set or dictionary in place if most of its items were removed.
+
+    A removal never shrinks Python's hash tables. A client could otherwise hold the memory of
+    thousands of watches that it has ended, and that no limit counts any more.
+    """
+    if sys.getsizeof(table) > SPARSE_BYTES * (len(table) + 1):
+        items = table.copy()
+        table.clear()
+        table.update(items)
 
 
 def _borrowed(use: IMemoryUse) -> int:

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
+from nuntwist.base.client_memory import shrink_if_sparse
 from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import FunctionTotals
@@ -196,12 +197,15 @@ class QueryResult:
     def remove(self, session: Session, topic: ResultTopic) -> None:
         """Undo :meth:`add`."""
         del topic.sessions[session]
+        shrink_if_sparse(topic.sessions)
         if not topic.sessions:
             del self.topics[topic.scope]
         address = session.identity.address
         del self.addresses[address][session]
+        shrink_if_sparse(self.addresses[address])
         if not self.addresses[address]:
             del self.addresses[address]
+            shrink_if_sparse(self.addresses)
         self.totals.subscribers -= 1
         if not self.topics:
             cancel_timer(self.timer)

@@ -33,7 +33,7 @@ from twisted.logger import Logger
 from nuntwist.access.policy import Action, Principal, policy_of
 from nuntwist.access.rules.lookups import Lookup
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.base.client_memory import ClientMemory
+from nuntwist.base.client_memory import ClientMemory, shrink_if_sparse
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, LogEntry
 from nuntwist.base.log_throttle import LogThrottle
@@ -70,9 +70,12 @@ visitors at one IP address may use at most this many distinct lengths of such pa
 because each length adds a lookup to every write."""
 EACH: Final = 300
 """The memory overhead of a subscription in bytes, without its key (measured, rounded down)."""
-GUARD: Final = 1_000
+SOLE_WATCHER: Final = 300
+"""The further bytes of a subscription that no other session shares, for the key's tables of
+watchers. With two or more watchers, ``EACH`` covers these tables."""
+GUARD: Final = 1_500
 """The estimated memory of one :class:`Guard` (the monitor of a key on which the permission for a
-watch depends), in bytes."""
+watch depends), in bytes and without that key."""
 ADMITTED_PERCENT: Final = 90
 """The part of the memory limit that new watches may fill. The rest lets existing ones grow."""
 SEARCH_SECONDS: Final = 1.0
@@ -266,9 +269,17 @@ class Subscriptions:
             if key.endswith(b"*"):
                 database.pattern_lengths.adjust(key[:-1], 1)
         group = session.watches.read_scope if session.speaks_json else session.encoding
-        database.watchers[key].setdefault(group, {})[session] = None
+        sessions = database.watchers[key].setdefault(group, {})
+        self._charge_sole_watcher(sessions, -SOLE_WATCHER)
+        sessions[session] = None
+        self._charge_sole_watcher(sessions, SOLE_WATCHER)
         self.count += 1
         self.charge(session, EACH + len(key))
+
+    def _charge_sole_watcher(self, sessions: dict[Session, None], size: int) -> None:
+        if len(sessions) == 1:
+            (session,) = sessions
+            self.charge(session, size)
 
     def _count_partial(
         self, session: Session, database: StoredDatabase, pattern: bytes, change: int
@@ -315,7 +326,7 @@ class Subscriptions:
             if place not in self._shared_guards:
                 self._shared_guards[place] = Guard(*place, self.suspect_guards.setdefault)
             self._shared_guards[place].add(session, lookup, outcome)
-            self.charge(session, GUARD)
+            self.charge(session, GUARD + len(lookup.wanted))
 
     def is_guarded(self, session: Session, name: bytes) -> bool:
         """Whether the access rules allowed a subscription because of the state of other keys, which
@@ -483,8 +494,12 @@ class Subscriptions:
             session.identity.drop_token(database)
         watchers = database.watchers[key]
         group = session.watches.read_scope if session.speaks_json else session.encoding
-        del watchers[group][session]
-        if not watchers[group]:
+        sessions = watchers[group]
+        self._charge_sole_watcher(sessions, -SOLE_WATCHER)
+        del sessions[session]
+        self._charge_sole_watcher(sessions, SOLE_WATCHER)
+        shrink_if_sparse(sessions)
+        if not sessions:
             del watchers[group]
             if (topic := self._windows.pop((database, key, group), None)) is not None:
                 self._close_window(topic)
@@ -497,7 +512,7 @@ class Subscriptions:
         if _is_partial(name):
             self._count_partial(session, database, name, -1)
         for lookup, outcome in self._guards.pop((session, name), {}).items():
-            self.charge(session, -GUARD)
+            self.charge(session, -GUARD - len(lookup.wanted))
             place = database, lookup.wanted
             if self._shared_guards[place].remove(session, lookup, outcome):
                 self.suspect_guards.pop(self._shared_guards.pop(place), None)

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from nuntwist.access.rules.lookups import Lookup, Path, State, state_of
+from nuntwist.base.client_memory import shrink_if_sparse
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.prefixes import adjust_count
@@ -61,6 +62,7 @@ class Guard:
         # The session is missing here if `take_affected` has already removed it.
         if session in (sessions := by_state.get(lookup.expected, {})):
             adjust_count(sessions, session, -1)
+            shrink_if_sparse(sessions)
             if not sessions:
                 del by_state[lookup.expected]
         if not self._count:

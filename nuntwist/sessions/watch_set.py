@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 from nuntwist.access.policy import NO_RIGHTS, Policy, Principal
+from nuntwist.base.client_memory import shrink_if_sparse
 from nuntwist.database.database import SERVER_PREFIXES
 
 if TYPE_CHECKING:
@@ -99,8 +100,11 @@ class WatchSet:
         names = self.watching[database]
         names.remove(name)
         self.count -= 1
-        self.windows.pop(name, None)
-        self.results.pop(name, None)
+        shrink_if_sparse(names)
+        for topics in (self.windows, self.results):
+            if name in topics:
+                del topics[name]
+                shrink_if_sparse(topics)
         if not names:
             del self.watching[database]
             del self.watched_as[database]

@@ -41,7 +41,7 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.key_index import BATCH, KeyIndex, SortedIndex
 from nuntwist.database.queries.array_index import LIMITS, ArrayIndex, is_array
-from nuntwist.database.queries.field_index import EACH, FieldIndex
+from nuntwist.database.queries.field_index import EACH, FieldIndex, empty_size
 from nuntwist.database.queries.query import IndexQuery, Selection
 from nuntwist.database.ranges import (
     END,
@@ -290,12 +290,13 @@ class IndexCache(NodePart):
             self._drop_one(self._by_address[address], text, session)
         while len(self._cached) >= self._limits.indexes:
             self._drop_one(self._cached.values(), _NO_ROOM, session)
-        self._make_room(count * EACH, session)
+        self._make_room(empty_size(ranges, paths) + count * EACH, session)
         index: FieldIndex
         if any(map(is_array, paths)):
             index = ArrayIndex(database, prefix, ranges, shows, paths, owner=self)
         else:
             index = FieldIndex(database, prefix, ranges, shows, paths)
+        self._size += index.size
         cached = self._cached[identity] = _Cached(identity, index, address, 0.0)
         self._by_prefix.setdefault(keys, SortedDict()).setdefault(prefix, []).append(cached)
         self._by_address.setdefault(address, {})[cached] = None
@@ -312,7 +313,7 @@ class IndexCache(NodePart):
         self, cached: _Cached, weight: int, charge: Callable[[int], None], session: Session
     ) -> Iterator[None]:
         index = cached.index
-        size = 0
+        size = index.size
         for work in index.build(weight):
             self._size = self._size + index.size - size
             size = index.size
@@ -556,7 +557,7 @@ def _by_memory(candidates: Collection[_Cached], session: Session, size: int) -> 
     for cached in candidates:
         held[cached.address] += 0 if cached.is_unused else cached.index.size
     minimum = 2 * (held[_address(session)] + size) if session.identity.principal.is_visitor else 0
-    found = [cached for cached in _of_other_visitors(candidates, session) if cached.index.size]
+    found = _of_other_visitors(candidates, session)
     found.sort(key=lambda cached: (_watchers_elsewhere(cached) > 0, -cached.index.size))
     left = {}
     for cached in found:

@@ -29,12 +29,15 @@ from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.database.database import StoredDatabase, is_secret
 from nuntwist.database.json_values import parsed, parsed_in_part
 from nuntwist.database.key_index import BATCH, SortedIndex
+from nuntwist.database.queries.query import memory_of_paths
 from nuntwist.database.ranges import END, NEXT, Ranges, clip
 
 MAX_STRING: Final = 1_024
 """Only this many bytes of a string are used for sorting."""
 EACH: Final = 48
 """The memory overhead of each key in the index, in bytes, not counting its sort key and name."""
+_BASE: Final = 2_000
+"""The memory of an empty index and its entry in the cache, in bytes."""
 _STEP_KEYS: Final = 500
 STEP_BYTES: Final = 64 << 10
 """One step of a build stops after it has parsed this many bytes of values."""
@@ -109,6 +112,12 @@ def sort_key_of_fields(value: object, paths: tuple[tuple[str, ...], ...]) -> byt
     return joined
 
 
+def empty_size(ranges: Ranges, paths: tuple[tuple[str, ...], ...]) -> int:
+    """Return the bytes of an index without keys. Clients can request thousands of those."""
+    bounds = sum(len(low) + len(high) for low, high in ranges)
+    return _BASE + bounds + memory_of_paths(paths)
+
+
 parsed_once: Final = lru_cache(maxsize=2)(parsed)
 """A cache, so that the old and new value of a write are parsed once for all indexes."""
 
@@ -121,7 +130,7 @@ class FieldIndex(SortedIndex):
     :param shows: a filter that selects the keys within these ranges; None for all.
     :param paths: the fields to sort by, most significant first; an empty path is the whole value.
         Without paths it sorts by key, for permission lists that cannot be expressed as ranges.
-    :ivar size: the memory of its items, in bytes.
+    :ivar size: its estimated memory, in bytes.
     """
 
     def __init__(
@@ -149,7 +158,7 @@ class FieldIndex(SortedIndex):
         # For long values, the encoded sort key is cached, so that a removal need not parse the JSON
         # again.
         self._of_long: dict[bytes, bytes] = {}
-        self.size = 0
+        self.size = empty_size(ranges, paths)
         self.keys.follow(prefix, self)
 
     def key_of(self, item: bytes) -> bytes:

@@ -8,7 +8,9 @@ however large the database is. A *shallow* query collapses all keys below a furt
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
 from msgspec import Struct
@@ -21,6 +23,11 @@ MAX_IN_WINDOW: Final = 1_000
 keys and collapsed prefixes)."""
 MAX_WHERE: Final = 4
 """The maximum number of fields in the filter (``where``) of a query."""
+
+
+def memory_of_paths(paths: tuple[tuple[str, ...], ...]) -> int:
+    """Return the bytes that the field names in some paths take."""
+    return sum(map(sys.getsizeof, chain(*paths)))
 
 
 class IndexQuery(Struct, frozen=True):
@@ -83,6 +90,14 @@ class Selection:
             self.ranges = clip(self.ranges, query.low, query.high)
         if query.after:
             self.ranges = self._beyond(self.name_of(query.after))
+
+    def memory(self) -> int:
+        """Return the bytes of the parts whose length a client chooses, such as the bounds."""
+        query = self.query
+        # A range often shares a bound with the query, and the set counts that bound once.
+        texts = {query.pattern, query.low, query.high, query.after, query.wanted}
+        texts.update(*self.ranges)
+        return sum(map(len, texts)) + memory_of_paths(query.paths)
 
     def name_of(self, item: bytes) -> bytes:
         """Return the result row for an index entry. In a shallow query, a key with a further ``/``

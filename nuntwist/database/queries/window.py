@@ -90,6 +90,11 @@ class Window:
         self._sorted_index = selection.sorted_index
         # The rows of the result, in ascending order even if the query is reversed.
         self._names: list[bytes] = []
+        # Their total length. The cached text of the result, and a shallow query, hold copies.
+        self._name_bytes = 0
+        self._query_bytes = selection.memory()
+        # The longest text that is cached. Long bounds or keys do not raise it.
+        self._cache_limit = 0
         # The number of keys that each row stands for. It is 1 unless the row is a collapsed prefix
         # of a shallow query.
         self._counts: dict[bytes, int] = {}
@@ -134,10 +139,10 @@ class Window:
     def growth(self) -> int:
         """Raise ``size`` to cover the live query's current memory, and return the increase in
         bytes."""
-        query = self._query
-        bounds = len(query.low) + len(query.high) + len(query.after) + len(query.pattern)
         names = len(self._names) + len(self._changed) + len(self._left)
-        more = max(0, _BASE + bounds + _EACH * (1 << names.bit_length()) - self.size)
+        overhead = _BASE + _EACH * (1 << names.bit_length())
+        self._cache_limit = max(self._cache_limit, overhead)
+        more = max(0, overhead + self._query_bytes + self._name_bytes - self.size)
         self.size += more
         return more
 
@@ -153,7 +158,7 @@ class Window:
         names = self._names[::-1] if self._query.reverse else self._names
         keys = {"keys": list(map(self._text, names)), **self._levels(names)}
         whole = self._encode({"count": self._total} if self._query.count else keys)
-        if len(whole) <= self.size:
+        if len(whole) <= self._cache_limit:
             self._whole = whole
         return whole
 
@@ -162,10 +167,10 @@ class Window:
         watcher. The result must be up to date. The text is kept until the next refresh.
 
         :param most: the maximum length of the text, in bytes.
-        :return: None if the text is longer than that, or than the window's ``size``.
+        :return: None if the text is longer than that, or too long to be cached.
         """
         if self._encoded_entries is None:
-            room = min(most, self.size)
+            room = min(most, self._cache_limit)
             texts = []
             for entry in self.entries(self._keys_of(self._names)):
                 # Check the size first, so that a value which cannot fit is not encoded.
@@ -206,6 +211,7 @@ class Window:
         if pending is None:
             before, self._counts = self._counts, {}
             self._names.clear()
+            self._name_bytes = 0
         for name in dict.fromkeys(map(selection.name_of, pending or ())):
             self._set(name, selection.count(name), before)
         was_truncated = self._is_truncated
@@ -267,8 +273,10 @@ class Window:
             self._counts[name] = count
         if count and not had:
             self._names.insert(bisect_left(self._names, name), name)
+            self._name_bytes += len(name)
         elif had and not count:
             del self._names[bisect_left(self._names, name)]
+            self._name_bytes -= len(name)
 
     def _fill(self, before: dict[bytes, int]) -> None:
         """Drop or add rows at the end of the result to meet the query's limit, and update the index

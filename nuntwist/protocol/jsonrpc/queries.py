@@ -30,6 +30,8 @@ CACHED_QUERIES: Final = 256
 MAX_CACHED_BYTES: Final = 1_024
 """A parsed query is cached only if its parameters have at most this many bytes as JSON.
 ``CACHED_QUERIES`` is the maximum number of cached queries."""
+_CACHED_PATHS: Final = 32
+"""How many combinations of ``order_by`` and ``where`` are cached. One can take 60 KB."""
 _cached: Final[dict[bytes, IndexQuery]] = {}
 _Paths = tuple[tuple[str, ...], ...]
 _MAX_CURSOR: Final = 20_000
@@ -170,7 +172,7 @@ def _name(params: QueryParams) -> bytes:
     return b"query " + blake2b(repr(given).encode(), digest_size=10).hexdigest().encode()
 
 
-@lru_cache(maxsize=CACHED_QUERIES)
+@lru_cache(maxsize=_CACHED_PATHS)
 def _paths_of(
     order_by: str | None, *where: str
 ) -> tuple[tuple[str, ...] | None, tuple[str, ...], _Paths]:

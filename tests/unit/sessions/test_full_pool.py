@@ -92,7 +92,7 @@ def test_a_full_office_is_refused_and_only_a_newcomer_from_elsewhere_gets_room()
 
 @pytest.mark.parametrize("target", [{"patterns": ["posts/*"]}, {"query": {"pattern": "posts/*"}}])
 def test_a_refused_watch_leaves_earlier_ones_and_health_checks_working(target: Any) -> None:
-    site = feed_site(Limits(watch_total=500))
+    site = feed_site(Limits(watch_total=1_000))
     (page,) = office(site, 1)
     call(page, "watch", patterns=["posts/1"])
     assert call(page, "watch", **target)["data"]["kind"] == "too_large"

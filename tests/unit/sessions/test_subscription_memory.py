@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from collections import Counter
 from collections.abc import Iterator
 
 import pytest
@@ -10,11 +12,12 @@ from hypothesis import strategies as st
 from twisted.logger import LogEvent, capturedLogs, formatEvent, globalLogPublisher
 
 from nuntwist.base.limits import Limits
-from nuntwist.sessions.subscriptions import EACH
+from nuntwist.sessions.subscriptions import EACH, SOLE_WATCHER
 from nuntwist.testing import LineConnection, MemoryNode
 
 LIMIT = 1 << 20
 LONG = 4_000
+LONG_WATCH = EACH + SOLE_WATCHER + LONG
 OK = "ok \n"
 
 
@@ -46,7 +49,7 @@ def using(node: MemoryNode) -> LineConnection:
 
 def watch(client: LineConnection, name: str, size: int) -> str:
     """Watch long keys that use about ``size`` bytes in total, and return the responses."""
-    count = size // (EACH + LONG)
+    count = size // LONG_WATCH
     return client.ask("\n".join(f"watch {f'{name}{n:05}':x<{LONG}}" for n in range(count)))
 
 
@@ -54,7 +57,7 @@ def test_the_connection_that_watches_most_is_closed_at_the_limit(log_lines: list
     node = node_with()
     original, much, maximum = using(node), using(node), using(node)
     original.ask("watch a\nwatch b")
-    assert watch(much, "much", LIMIT // 3) == OK * (LIMIT // 3 // (EACH + LONG))
+    assert watch(much, "much", LIMIT // 3) == OK * (LIMIT // 3 // LONG_WATCH)
     watch(maximum, "most", LIMIT // 2)
     assert log_lines == []
     # A smaller connection crosses the limit, but the largest one is closed.
@@ -77,7 +80,7 @@ def test_a_connection_that_fills_the_memory_is_refused_further_watches() -> None
     assert responses.count("memory for watches is full") == node.node.counters.watches_refused > 0
     assert sum("watches refused" in formatEvent(event) for event in events) == 1
     assert not client.closed
-    assert node.node.pipeline.subscriptions.total == responses.count(OK) * (EACH + LONG) < LIMIT
+    assert node.node.pipeline.subscriptions.total == responses.count(OK) * LONG_WATCH < LIMIT
 
 
 def test_many_small_connections_make_room_for_a_new_one() -> None:
@@ -119,10 +122,28 @@ def test_the_total_matches_the_watches_and_never_exceeds_the_limit(
             clients[number].ask("use-db e t" if len(key) > 1 else "use-db d t")
         else:
             clients[number].ask(f"{word} {key}" if word != "unwatch-all" else word)
-        watched = [
-            len(key) + EACH
+        watchers = Counter(
+            (database, key)
             for client in clients
-            for keys in client.protocol.session.watches.watching.values()
+            for database, keys in client.protocol.session.watches.watching.items()
             for key in keys
-        ]
-        assert node.node.pipeline.subscriptions.total == sum(watched) <= limit
+        )
+        expected = sum(EACH + len(key) for _, key in watchers.elements())
+        expected += SOLE_WATCHER * list(watchers.values()).count(1)
+        assert node.node.pipeline.subscriptions.total == expected <= limit
+
+
+def test_ended_watches_leave_no_large_tables_behind() -> None:
+    node = node_with()
+    client, *others = (using(node) for _ in range(40))
+    client.ask("\n".join(f"watch {number}" for number in range(500)))
+    for command in ("watch 0", "unwatch 0"):
+        for other in others:
+            other.ask(command)
+    client.ask("\n".join(f"unwatch {number}" for number in range(1, 500)))
+    ((database, names),) = client.protocol.session.watches.watching.items()
+    (sessions,) = database.watchers[b"0"].values()
+    assert sys.getsizeof(names) < 600
+    assert sys.getsizeof(sessions) < 600
+    node.admin("use-db d t", "set 0 x")
+    assert client.received().startswith("changed 0 x")

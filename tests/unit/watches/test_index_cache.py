@@ -77,7 +77,8 @@ def test_indexes_are_right_after_writes_during_their_build(
     items = sorted(sort_key(value) + key for key, value in data.items())
     assert by_value.scan(EVERYTHING, 9_000) == items
     assert by_value.count(((items[7], items[-7]),)) == len(items) - 14
-    assert by_value.size == sum(field_index.EACH + len(item) for item in items)
+    empty = field_index.empty_size(by_value._ranges, by_value._paths)
+    assert by_value.size == empty + sum(field_index.EACH + len(item) for item in items)
     by_value._items._check()  # type: ignore[attr-defined]
 
 
