@@ -219,6 +219,13 @@ def wait_for(
     return cancel
 
 
+def _is_refusal(outcome: Body | NuntwistError | None) -> bool:
+    """Whether a response shows that a transaction was refused because of its contents."""
+    if not isinstance(outcome, NuntwistError):
+        return False
+    return "index" in outcome.data or not isinstance(outcome, TEMPORARY)
+
+
 class NewKeys:
     """Generates keys that sort by time, in the same format as the JavaScript client.
 
@@ -335,6 +342,11 @@ class ReconnectingSession:
     def has_backlog(self) -> bool:
         """Whether a new write would wait for a connection, or be queued behind a write that did."""
         return not self._can_write or self.requests.has_backlog
+
+    @property
+    def combines_writes(self) -> bool:
+        """Whether independent writes should be combined in transactions."""
+        return not self.requests.is_visitor
 
     def submit(self, request: PendingRequest) -> GiveUp:
         """Queue a request; it is sent in order, as soon as there is a connection."""
@@ -559,6 +571,9 @@ class ReconnectingSession:
         request = self.requests.take(message.id)
         if request is None:
             return
+        if _is_refusal(outcome) and self.requests.split(request):
+            self._send_waiting()
+            return
         if request.kind is RequestKind.WRITE and isinstance(outcome, Body):
             self.presence.record(request, outcome)
         elif request.method == "watch" and isinstance(outcome, Body):
@@ -735,10 +750,7 @@ class ReconnectingSession:
         self.anonymous_token = outcome.token or self.anonymous_token
         self._ahead_ms = outcome.time - self._host.seconds() * 1000
         self.requests.message_limit = outcome.message_limit or None
-        # Writes that were queued offline are sent with the ``backlog`` parameter, which only
-        # affects rate limits. Only visitors under access rules have rate limits, so other users
-        # omit the parameter, which would slow the node down.
-        self.requests.marks_backlog = outcome.rights == "rules"
+        self.requests.is_visitor = outcome.rights == "rules"
         self.requests.retry_token = outcome.retry_token
         self._renewed_at = self._host.seconds()
         if self._is_ready:

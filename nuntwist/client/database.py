@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
@@ -16,6 +16,7 @@ from msgspec import Raw, json
 
 from nuntwist.client import mistakes
 from nuntwist.client.calls.arguments import checked_methods
+from nuntwist.client.calls.batches import encode_batches, submit_batch
 from nuntwist.client.calls.options import (
     Conditions,
     Lifetime,
@@ -57,8 +58,6 @@ if TYPE_CHECKING:
     Default = typing_extensions.TypeVar("Default", default=None)
 else:
     Default = object
-PIPELINED: Final = 1_000
-"""How many writes ``set_many`` queues before it waits for their responses."""
 
 
 class Remove(Enum):
@@ -132,44 +131,6 @@ class Entries(dict[str, T]):
         super().__init__()
         self.next: str | None = None
         self.prefixes: dict[str, int] = {}
-
-
-def _naming(key: object, error: NuntwistError) -> NuntwistError:
-    return type(error)(f"{key}: {error}", {**error.data, "key": key})
-
-
-def _batches(
-    pairs: Iterable[object], shared: dict[str, Any], reads: TypedReads
-) -> Iterator[list[dict[str, Any]]]:
-    """Encode the writes of ``set_many``. The error of an invalid pair is raised after the writes
-    before it have been yielded."""
-    batch: list[dict[str, Any]] = []
-    for pair in pairs:
-        try:
-            batch.append(_write_of(pair, reads) | shared)
-        except Invalid:
-            if batch:
-                yield batch
-            raise
-        if len(batch) == PIPELINED:
-            yield batch
-            batch = []
-    if batch:
-        yield batch
-
-
-def _write_of(pair: Any, reads: TypedReads) -> dict[str, Any]:
-    is_sequence = isinstance(pair, Iterable) and not isinstance(pair, str | bytes | Mapping)
-    if not is_sequence or len(pair := tuple(pair)) != 2:
-        raise WrongType("`values` takes a dict, or pairs of a key and a value")
-    key = plain_scalar(pair[0])
-    try:
-        if not isinstance(key, str):
-            raise WrongType(f"a key is a str, not {type(key).__name__}")
-        reads.note_set(key, pair[1])
-        return {"key": key, "value": encode(pair[1])}
-    except Invalid as error:
-        raise _naming(key, error) from None
 
 
 def _arguments_of(args: object) -> Raw:
@@ -376,37 +337,16 @@ class Database(FileCalls):
         values: Mapping[str, object] | Iterable[tuple[str, object]],
         **options: Unpack[Lifetime],
     ) -> None:
-        """Set many keys in order, with pipelining. This is not a transaction.
+        """Set many keys in order, faster than a loop of ``set``. The call is not atomic.
 
         The timeout applies to each batch of 1,000 keys. If a key is refused, its error is raised
         with the ``key`` in its ``data``; the keys before it are set, and up to 999 after it may be.
         """
         pairs = values.items() if isinstance(values, Mapping) else values
-        for batch in _batches(pairs, params_of(options), self._typed_reads):
-            await self._driver.wait(partial(self._set_all, batch), self._timeout(options))
+        for batch in encode_batches(pairs, params_of(options), self._typed_reads):
+            submit = partial(submit_batch, self._backend, batch)
+            await self._driver.wait(submit, self._timeout(options))
         await self._report_lost_fields(options)
-
-    def _set_all(self, writes: list[dict[str, Any]], reply: Reply) -> GiveUp:
-        errors: list[NuntwistError] = []
-        unanswered = len(writes)
-
-        def on_response(key: str, outcome: Body | NuntwistError) -> None:
-            nonlocal unanswered
-            unanswered -= 1
-            if isinstance(outcome, NuntwistError) and not errors:
-                errors.append(_naming(key, outcome))
-            if not unanswered:
-                reply(errors[0] if errors else None)
-
-        requests = [
-            PendingRequest("set", write, RequestKind.WRITE, partial(on_response, write["key"]))
-            for write in writes
-        ]
-        give_ups = [self._backend.submit(request) for request in requests]
-        # On a timeout, withdraw the writes in reverse order; otherwise each withdrawal would let
-        # the next write be sent. Return the first write's error, which says whether anything was
-        # sent.
-        return lambda: [give_up() for give_up in reversed(give_ups)][-1]
 
     async def add(self, prefix: str, value: object, **options: Unpack[Lifetime]) -> str:
         """Store a value under a newly generated key that begins with ``prefix``, and return the

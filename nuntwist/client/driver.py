@@ -30,6 +30,10 @@ class Backend(Protocol):
         """Whether a new write would have to wait for a connection."""
 
     @property
+    def combines_writes(self) -> bool:
+        """Whether ``submit`` takes a request that has ``make_parts``."""
+
+    @property
     def position(self) -> str:
         """The resume token: the point in the node's log up to which the watches have received all
         changes."""

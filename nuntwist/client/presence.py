@@ -44,7 +44,8 @@ class EphemeralKeys:
     def record(self, request: PendingRequest, result: Body) -> None:
         """Update the remembered ephemeral keys after a successful write."""
         params = request.params
-        if not (self._own or "ephemeral" in params or "operations" in params):
+        writes = params.get("operations", [params])
+        if not (self._own or any("ephemeral" in write for write in writes)):
             return
         if "pattern" in params:
             if not result.more:

@@ -9,6 +9,11 @@ limit refuses one of them for a short time, it goes back to the queue with its n
 writes pause. Requests that need not be ordered with the writes, such as reads, are still sent
 during the pause.
 
+A *combined* request is a transaction that stands for independent writes, its *parts*. If it is
+refused, the parts take its place in the queue, so that each gets its own outcome. Nothing may
+overtake them, so the queue waits while a combined request is in flight. A visitor sends only the
+parts, because the access rules judge a visitor's transaction as a whole.
+
 A pending request is in one :class:`RequestState`, which changes as follows::
 
     from                 to              when
@@ -18,13 +23,13 @@ A pending request is in one :class:`RequestState`, which changes as follows::
     SENT, RESENT, EARLY  QUEUED          an outage has begun (hold)
     SENT, RESENT, EARLY  QUEUED          the connection is lost (lost)
 
-The JavaScript client has the same states, in nuntwist/web/requests.js.
+The JavaScript client has the same states, in nuntwist/web/requests.js, but combines no requests.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import chain, takewhile
@@ -84,6 +89,9 @@ class PendingRequest:
     :ivar reply: receives the result as a ``Body``, or a ``NuntwistError``.
     :ivar make_key: returns the parameter ``key`` when the request is first sent.
     :ivar is_backlog: whether the request was queued while offline, or is behind a write that was.
+    :ivar make_parts: for a combined request, returns a request for each of its operations. If it is
+        called, those requests get the outcomes, and ``reply`` gets none.
+    :ivar parts: the requests that have replaced it.
     :ivar place: its position among all requests of the session.
     :ivar id: the JSON-RPC id of the attempt in flight; 0 while the request is queued.
     :ivar once: the sequence number of a write; 0 until it is assigned, and then constant.
@@ -98,9 +106,11 @@ class PendingRequest:
     reply: Reply
     make_key: Callable[[], str] | None = None
     is_backlog: bool = False
+    make_parts: Callable[[], list[PendingRequest]] | None = None
 
     # Only ``Requests`` changes the following fields.
     state: RequestState = RequestState.QUEUED
+    parts: Sequence[PendingRequest] = ()
     place: int = 0
     id: int = 0
     once: int = 0
@@ -111,6 +121,8 @@ class PendingRequest:
     @property
     def may_be_done(self) -> bool:
         """Whether the request may already have changed data: it was sent, and is not a read."""
+        if self.parts:
+            return any(part.may_be_done for part in self.parts)
         return self.sent_at is not None and self.kind is not RequestKind.READ
 
     @property
@@ -149,8 +161,7 @@ class Requests:
     :param send: sends a message on the present connection.
     :param seconds: returns the wall time.
     :ivar message_limit: the node's maximum message size in bytes; None before the first login.
-    :ivar marks_backlog: whether writes that were queued while offline are sent with the parameter
-        ``backlog``.
+    :ivar is_visitor: whether the latest login was that of a visitor under access rules.
     :ivar retry_token: the token of the present login, with the log index of the latest position.
     :ivar is_paused: whether the writes wait for a rate limit.
     """
@@ -159,7 +170,7 @@ class Requests:
         self._send = send
         self._seconds = seconds
         self.message_limit: int | None = None
-        self.marks_backlog = False
+        self.is_visitor = False
         self.retry_token = ""
         self.is_paused = False
         # The requests that are QUEUED or EARLY, in order.
@@ -168,6 +179,7 @@ class Requests:
         self._sent: dict[int, PendingRequest] = {}  # The requests in flight, by id.
         self._numbers: dict[int, None] = {}  # Sequence numbers in flight, ascending.
         self._max_in_flight = MAX_IN_FLIGHT  # The present limit on writes in flight.
+        self._combined_id = 0  # The id with which a combined request was last sent.
         self._last_id = 0
         self._last_number = 0
         self._last_place = 0
@@ -193,6 +205,9 @@ class Requests:
             request.is_backlog |= self.has_backlog
         self._last_place += 1
         request.place = self._last_place
+        if request.make_parts is not None:
+            # Reserve a place for each part.
+            self._last_place += len(request.params["operations"])
         self._waiting[request] = None
         if request.may_skip_pause:
             self._skipping[request] = None
@@ -214,7 +229,7 @@ class Requests:
 
     def send_reads(self) -> None:
         """During an outage, send the reads at the front of the queue."""
-        while self._waiting:
+        while self._waiting and self._combined_id not in self._sent:
             request = next(iter(self._waiting))
             if request.kind is not RequestKind.READ or request.is_held:
                 return
@@ -223,13 +238,15 @@ class Requests:
 
     def _send_in_order(self) -> None:
         """Send the queued requests in order, up to the first one that must wait."""
-        while self._waiting:
+        while self._waiting and self._combined_id not in self._sent:
             request = next(iter(self._waiting))
             if request.state is RequestState.EARLY:
                 return
             if request.kind is not RequestKind.WRITE:
                 self._dequeue(request)
                 self._transmit(request, request.params, RequestState.SENT)
+                continue
+            if self.is_visitor and not request.may_be_done and self.split(request):
                 continue
             once = request.once or self._last_number + 1
             if not self._may_follow(once):
@@ -300,13 +317,16 @@ class Requests:
             params["retry_token"] = request.retry_token
         if is_late:
             params["age_ms"] = round(age * 1000)
-        if request.is_backlog and self.marks_backlog:
+        # Only visitors have rate limits, and the parameter would slow the node down for others.
+        if request.is_backlog and self.is_visitor:
             params["backlog"] = True
         state = RequestState.RESENT if again else RequestState.SENT
         if self._transmit(request, params, state):
             request.once = once
             self._last_number = max(once, self._last_number)
             self._numbers[once] = None
+            if request.make_parts is not None:
+                self._combined_id = request.id
 
     def _transmit(
         self, request: PendingRequest, params: dict[str, Any], state: RequestState
@@ -339,8 +359,26 @@ class Requests:
         self._dequeue(request)
         if request.may_be_done:
             error = OutcomeUnknown(f"the write may have been done, and cannot be retried: {error}")
+        elif self.split(request):
+            return False
         request.reply(error)
         return False
+
+    def split(self, request: PendingRequest) -> bool:
+        """Replace a combined request, which must not have been applied, with its parts.
+
+        :return: False if it is not a combined request.
+        """
+        if request.make_parts is None:
+            return False
+        parts = request.make_parts()
+        for place, part in enumerate(parts, request.place):
+            part.place = place
+            part.is_backlog = request.is_backlog
+        request.parts = parts
+        self._dequeue(request)
+        self._requeue(parts)
+        return True
 
     def take(self, request_id: int | None) -> PendingRequest | None:
         """Remove and return the request with an id; None if it was withdrawn."""
@@ -382,6 +420,8 @@ class Requests:
 
     def withdraw(self, request: PendingRequest) -> None:
         """Abandon a request. Its ``reply`` is not called, and it is not sent again."""
+        for part in request.parts:
+            self.withdraw(part)
         self._dequeue(request)
         self.take(request.id)
 

@@ -29,6 +29,7 @@ class LocalBackend:
     anonymous_token: str | None = None
     timeout: float | None = None
     has_backlog = False
+    combines_writes = False
     position = ""
     base_url = ""
 

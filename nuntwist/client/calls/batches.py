@@ -1,0 +1,133 @@
+"""Encodes the writes of ``set_many``, and submits them in batches.
+
+A request costs much more than a small value, so consecutive writes are combined in transactions.
+:mod:`nuntwist.client.requests` explains how each key still gets its own outcome.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+from nuntwist.client.connection import GiveUp
+from nuntwist.client.driver import Backend
+from nuntwist.client.errors import Invalid, NuntwistError, WrongType
+from nuntwist.client.requests import MAX_IN_FLIGHT, PendingRequest, Reply, RequestKind
+from nuntwist.client.values import Body, encode, plain_scalar
+from nuntwist.client.values.dropped_fields import TypedReads
+
+BATCH_KEYS: Final = 1_000
+"""How many writes ``set_many`` queues before it waits for their responses."""
+COMBINED_KEYS: Final = 200
+"""The maximum number of writes in a combined request. The node serves no other client while it
+applies them."""
+COMBINED_BYTES: Final = 256 << 10
+"""The maximum size of the values in a combined request."""
+
+Writes: TypeAlias = list[dict[str, Any]]
+"""The parameters of several ``set`` requests."""
+
+
+def encode_batches(
+    pairs: Iterable[object], shared: dict[str, Any], reads: TypedReads
+) -> Iterator[Writes]:
+    """Encode pairs of a key and a value, and yield them in batches.
+
+    :param shared: the parameters that all writes have.
+    :raise Invalid: for an invalid pair, after the writes before it have been yielded.
+    """
+    batch: Writes = []
+    for pair in pairs:
+        try:
+            batch.append(_write_of(pair, shared, reads))
+        except Invalid:
+            if batch:
+                yield batch
+            raise
+        if len(batch) == BATCH_KEYS:
+            yield batch
+            batch = []
+    if batch:
+        yield batch
+
+
+def _write_of(pair: Any, shared: dict[str, Any], reads: TypedReads) -> dict[str, Any]:
+    # Test for a tuple first, because the tests for abstract classes are slow.
+    is_sequence = isinstance(pair, tuple) or (
+        isinstance(pair, Iterable) and not isinstance(pair, str | bytes | Mapping)
+    )
+    if not is_sequence or len(pair := tuple(pair)) != 2:
+        raise WrongType("`values` takes a dict, or pairs of a key and a value")
+    key = plain_scalar(pair[0])
+    try:
+        if not isinstance(key, str):
+            raise WrongType(f"a key is a str, not {type(key).__name__}")
+        reads.note_set(key, pair[1])
+        return {"key": key, "value": encode(pair[1]), **shared}
+    except Invalid as error:
+        raise _naming(key, error) from None
+
+
+def _naming(key: object, error: NuntwistError) -> NuntwistError:
+    return type(error)(f"{key}: {error}", {**error.data, "key": key})
+
+
+def submit_batch(backend: Backend, batch: Writes, reply: Reply) -> GiveUp:
+    """Queue all writes of a batch.
+
+    :param reply: gets the first error or None, when every write has an outcome.
+    """
+    errors: list[NuntwistError] = []
+    unanswered = len(batch)
+
+    def on_response(writes: Writes, outcome: Body | NuntwistError) -> None:
+        nonlocal unanswered
+        unanswered -= len(writes)
+        if isinstance(outcome, NuntwistError) and not errors:
+            errors.append(_naming(writes[0]["key"], outcome))
+        if not unanswered:
+            reply(errors[0] if errors else None)
+
+    def separate(writes: Writes) -> list[PendingRequest]:
+        return [
+            PendingRequest("set", write, RequestKind.WRITE, partial(on_response, [write]))
+            for write in writes
+        ]
+
+    def combined(writes: Writes) -> PendingRequest:
+        return PendingRequest(
+            "transaction",
+            {"operations": writes},
+            RequestKind.WRITE,
+            partial(on_response, writes),
+            make_parts=partial(separate, writes),
+        )
+
+    requests = []
+    for group in _groups(batch):
+        # A combined request takes a round trip, in which pipelining sends MAX_IN_FLIGHT writes.
+        if backend.combines_writes and len(group) >= MAX_IN_FLIGHT:
+            requests.append(combined(group))
+        else:
+            requests.extend(separate(group))
+    give_ups = [backend.submit(request) for request in requests]
+    # On a timeout, withdraw the writes in reverse order; otherwise each withdrawal would let the
+    # next write be sent. Return the first write's error, which says whether anything was sent.
+    return lambda: [give_up() for give_up in reversed(give_ups)][-1]
+
+
+def _groups(batch: Writes) -> Iterator[Writes]:
+    """Divide a batch into runs that fit one transaction, which may write each key only once."""
+    group: dict[str, dict[str, Any]] = {}
+    size = 0
+    for write in batch:
+        value_size = len(write["value"])
+        is_full = len(group) == COMBINED_KEYS or size + value_size > COMBINED_BYTES
+        if is_full or write["key"] in group:
+            yield list(group.values())
+            group = {}
+            size = 0
+        group[write["key"]] = write
+        size += value_size
+    yield list(group.values())
