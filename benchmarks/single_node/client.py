@@ -21,6 +21,7 @@ from benchmarks.harness.wire import KEY_SPACE, key_of, value_of
 from nuntwist.client import asyncio as asyncio_client
 
 DEPTHS = (1, 100)
+BULK_KEYS = 1_000
 
 
 def run(bench: Bench) -> Iterator[Row]:
@@ -34,6 +35,12 @@ def run(bench: Bench) -> Iterator[Row]:
             if redis is not None:
                 players.append((redis, partial(_turn, _theirs, redis, depth, seconds)))
             yield Row(f"client-{depth}", title, "/s", *bench.turns(players))
+        title = f"asyncio client: keys of set_many beside mset, {BULK_KEYS:,} in a call"
+        bench.say(title)
+        players = [(node, partial(_turn, _our_bulk, node, seconds))]
+        if redis is not None:
+            players.append((redis, partial(_turn, _their_bulk, redis, seconds)))
+        yield Row("client-bulk", title, "/s", *bench.turns(players))
 
 
 def _turn(measure: Callable[..., Coroutine[Any, Any, float]], *arguments: object) -> float:
@@ -51,6 +58,32 @@ async def _theirs(redis: RedisServer, depth: int, seconds: float) -> float:
 
     async with Redis(host=HOST, port=redis.port, max_connections=depth) as client:
         return await _sets(client.set, depth, seconds)
+
+
+async def _our_bulk(node: Node, seconds: float) -> float:
+    async with asyncio_client.connect(node.http_url, DATABASE.decode(), token=TOKEN.decode()) as db:
+        return await _bulk_sets(db.set_many, seconds)
+
+
+async def _their_bulk(redis: RedisServer, seconds: float) -> float:
+    from redis.asyncio import Redis
+
+    async with Redis(host=HOST, port=redis.port) as client:
+        return await _bulk_sets(client.mset, seconds)
+
+
+async def _bulk_sets(
+    set_keys: Callable[[dict[str, str]], Awaitable[object]], seconds: float
+) -> float:
+    """Set ``BULK_KEYS`` keys in each call, and return the keys a second."""
+    values = {key_of(number).decode(): value_of(number).decode() for number in range(BULK_KEYS)}
+    await set_keys(values)
+    written = 0
+    begin = time.monotonic()
+    while time.monotonic() < begin + seconds:
+        await set_keys(values)
+        written += len(values)
+    return written / (time.monotonic() - begin)
 
 
 async def _sets(
