@@ -27,8 +27,8 @@ from nuntwist.links.site import Site
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.state_machine import Feed
 
-AT_ONCE: Final = 100
-"""How many keys are removed before other work may run: about a millisecond's worth."""
+AT_ONCE: Final = 50
+"""How many keys are removed before other work may run, which takes 1 to 3 ms."""
 SPARE: Final = 1_000
 """The heap is rebuilt when its outdated entries outnumber the valid ones by this many."""
 RETRY_SECONDS: Final = 1.0
