@@ -96,13 +96,15 @@ class FakeInstance(ThreadingHTTPServer):
 class Balanced:
     """Three fake instances behind Caddy, and a browser that keeps cookies."""
 
-    def __init__(self, directory: Path, stack: ExitStack) -> None:
+    def __init__(self, directory: Path, stack: ExitStack, shuffle: bool = True) -> None:
         self._stack = stack
         self._port, self._instance_port = free_ports(2)
         self.instances: list[FakeInstance] = []
         for _ in range(3):
             self.add_instance()
-        proxy = load_balancer(directory, self._port, self.addresses, self._instance_port)
+        proxy = load_balancer(
+            directory, self._port, self.addresses, self._instance_port, shuffle=shuffle
+        )
         self._trust = stack.enter_context(proxy)
         url = f"https://localhost:{self._port}"
         self.browser = httpx.Client(
@@ -143,6 +145,12 @@ def site(tmp_path: Path) -> Iterator[Balanced]:
         yield Balanced(tmp_path, stack)
 
 
+@pytest.fixture
+def site_with_sorted_dns(tmp_path: Path) -> Iterator[Balanced]:
+    with ExitStack() as stack:
+        yield Balanced(tmp_path, stack, shuffle=False)
+
+
 def test_a_browser_keeps_its_instance_while_others_reach_new_ones(site: Balanced) -> None:
     first = site.browser.get("/")
     site.add_instance()
@@ -163,7 +171,11 @@ def test_the_first_request_after_a_fault_moves_the_browser(site: Balanced, fault
     assert site.reached_without_cookie() == {healthy.address}
 
 
-def test_pages_and_websockets_work_while_no_instance_is_ready(site: Balanced) -> None:
+def test_pages_and_websockets_work_while_no_instance_is_ready(
+    site_with_sorted_dns: Balanced,
+) -> None:
+    # If the order changed between them, all retries could reach the frozen instance by chance.
+    site = site_with_sorted_dns
     earlier = site.open_websocket()
     frozen, *alive = site.instances
     frozen.fail("frozen")

@@ -26,13 +26,15 @@ def load_balancer(
     addresses: Callable[[], Iterable[str]],
     instance_port: int,
     *other_urls: str,
+    shuffle: bool = True,
 ) -> Iterator[ssl.SSLContext]:
     """Serve instances at ``https://localhost:PORT``, and yield a TLS context that trusts Caddy.
 
     :param addresses: returns the IP addresses that the DNS has now.
     :param other_urls: further addresses of the site.
+    :param shuffle: whether each DNS response has a new random order, as those of Docker do.
     """
-    with _dns_server(addresses) as resolver:
+    with _dns_server(addresses, shuffle) as resolver:
         upstreams = f"dynamic a app.test. {instance_port} {{\nresolvers {resolver}"
         text = CADDYFILE.read_text().replace("dynamic a app 3013 {", upstreams)
         text = text.replace("\tservers {", "auto_https disable_redirects\nservers {")
@@ -49,8 +51,8 @@ def sticky_cookie(address: str, instance_port: int) -> str:
 
 
 @contextmanager
-def _dns_server(addresses: Callable[[], Iterable[str]]) -> Iterator[str]:
-    """Resolve every name to the addresses, in random order. Yield the server's ``host:port``."""
+def _dns_server(addresses: Callable[[], Iterable[str]], shuffle: bool) -> Iterator[str]:
+    """Resolve every name to the addresses, and yield the server's ``host:port``."""
 
     class DnsHandler(BaseRequestHandler):
         def handle(self) -> None:
@@ -62,8 +64,9 @@ def _dns_server(addresses: Callable[[], Iterable[str]]) -> Iterator[str]:
             message.additional = []
             if query.type == dns.A:
                 name = query.name.name
-                records = [dns.Record_A(address) for address in addresses()]
-                random.shuffle(records)
+                records = [dns.Record_A(address) for address in sorted(addresses())]
+                if shuffle:
+                    random.shuffle(records)
                 message.answers = [dns.RRHeader(name, payload=record) for record in records]
             connection.sendto(message.toStr(), self.client_address)
 
