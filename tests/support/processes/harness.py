@@ -39,8 +39,9 @@ from tests.support.processes.launcher import (
 )
 
 USER, PASSWORD = "admin", "s3cr3t-pwd"
-LOOK = 0.01
-"""The polling interval of :func:`wait_until`, in seconds."""
+FIRST_PAUSE = 0.01
+LONGEST_PAUSE = 0.1
+"""The bounds of the polling interval of :func:`wait_until`, in seconds."""
 OK = b"ok \n"
 ANY_PORT = "tcp:0:interface=127.0.0.1"
 
@@ -68,13 +69,17 @@ def _other_values(kind: str, values: dict[str, float]) -> str:
 def wait_until(condition: Callable[[], object], what: str, limit: float = LIMIT) -> None:
     """Poll until ``condition()`` is true.
 
+    The pauses grow, because a condition that asks servers would otherwise keep a core busy.
+
     :raise AssertionError: if it is still false after ``limit`` seconds.
     """
     end = time.monotonic() + limit
+    pause = FIRST_PAUSE
     while not condition():
         if time.monotonic() > end:
             raise AssertionError(f"waited {limit:g} s in vain for {what}")
-        time.sleep(LOOK)
+        time.sleep(pause)
+        pause = min(pause * 1.25, LONGEST_PAUSE)
 
 
 def run_to_end(
