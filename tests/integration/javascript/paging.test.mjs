@@ -33,7 +33,10 @@ class Model {
 
   paginate({ size, after, until }) {
     assert.ok(size >= 1 && size <= 100);
-    const indexAfter = (cursor) => this.sorted.findLastIndex(([, at]) => at >= cursor) + 1;
+    const indexAfter = (cursor) => {
+      const index = this.sorted.findIndex(([, at]) => at < cursor);
+      return index === -1 ? this.sorted.length : index;
+    };
     const rows = this.sorted.slice(after ? indexAfter(+after) : 0, until ? indexAfter(+until) : undefined);
     let end = until ?? "";
     if (rows.length > (until === undefined ? size : 2 * size)) {
@@ -46,7 +49,7 @@ class Model {
 
   /** Send each present subscription its result if that has changed; returns whether any has. */
   respond() {
-    this.sorted = [...this.rows].sort(([, left], [, right]) => right - left);
+    this.sorted = [...this.rows].sort((left, right) => right[1] - left[1]);
     let hasSent = false;
     for (const subscription of Array.from(this.subscriptions)) {
       const text = JSON.stringify(this.paginate(subscription.page));
