@@ -229,7 +229,7 @@ def _start_webkit(cleanup: ExitStack) -> WebDriver:
     return webdriver.WebKitGTK(options=options, service=service)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def start_browser() -> Iterator[Callable[[str], WebDriver]]:
     """A function that starts the named browser on first use, and reuses it for later tests."""
     with ExitStack() as cleanup:

@@ -1,0 +1,1 @@
+"""This folder is a package, so that its browsers exit after its last test."""
