@@ -29,7 +29,8 @@ from nuntwist.sessions.session import Session
 
 _RESPONSE = b'{"jsonrpc":"2.0","id":%d,"result":{"version":"%b"}}'
 _SAVED = b'[["Written","%b",[]]]'
-_is_ordinary = re.compile(r"(?![$.])(?:[!-$&-)+-.0-\[\]-~]++|/(?!\.)|[^\x00-\x7f\s])++").fullmatch
+# Python 3.11.2, which Debian 12 has, mishandles a lookahead inside a possessive group.
+_is_ordinary = re.compile(r"(?![$.]|.*/\.)[^\x00-\x20\x7f%*\\\s]++").fullmatch
 """Matches the keys that need no further check. They have no white space, ``%``, ``*`` or backslash,
 do not begin with ``$``, and have no segment that begins with a dot."""
 _IDS = 10**MAX_ID
