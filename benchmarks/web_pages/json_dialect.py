@@ -251,7 +251,8 @@ def _first_state(bench: Bench, node: Node) -> Iterator[Row]:
 
 def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
     with connect(node) as page:
-        begin = time.monotonic() + 8.0
+        # Even a slow machine must have written all keys before the first one expires.
+        begin = time.monotonic() + 15.0
         for at in range(0, KEY_SPACE, 500):
             ttl = int((begin + at / KEY_SPACE - time.monotonic()) * 1000)
             sets = [{"key": f"k{at + n}", "value": 1, "ttl_ms": ttl} for n in range(500)]
