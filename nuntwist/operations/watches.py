@@ -41,14 +41,7 @@ from nuntwist.sessions.query_results import QueryResult
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import AT_ONCE, Subscriptions
 from nuntwist.watches.index_cache import IndexCache
-from nuntwist.watches.resume import (
-    SHORT_STEP_KEYS,
-    STEP_KEYS,
-    ChangeHistory,
-    Keys,
-    Patterns,
-    position_of,
-)
+from nuntwist.watches.resume import STEP_KEYS, ChangeHistory, Keys, Patterns, position_of
 from nuntwist.watches.send_changes import ChangeSender
 
 MAX_VISITOR_PATTERNS: Final = 100
@@ -226,8 +219,6 @@ class Watches:
             # Scan instead of counting: a count makes the sorted list maintain a positional index,
             # which slows down every later insert.
             are_few = len(database.key_index.scan(patterns.ranges(), STEP_KEYS)) < STEP_KEYS
-        needs_short_steps = session.identity.account is None and not are_few
-        batch_keys = SHORT_STEP_KEYS if needs_short_steps else STEP_KEYS
         self._subscribe(session, wanted)
         is_reset = True
 
@@ -239,7 +230,7 @@ class Watches:
                 found = yield from self.history.changes_since(database, patterns, since, until)
                 is_reset = not found
             if is_reset:
-                yield from patterns.all_keys(database, batch_keys)
+                yield from patterns.all_keys(database)
 
         written = None
         if since is not None and journal.durable < until:

@@ -50,9 +50,6 @@ STEP_BYTES: Final = 1 << 20
 """One step stops reading the log after this many bytes of values."""
 STEP_KEYS: Final = 500
 """How many keys are matched against the patterns in one step."""
-SHORT_STEP_KEYS: Final = 50
-"""Replaces ``STEP_KEYS`` for a large first state of a session that is not a visitor. Such sessions
-share a FIFO queue, in which a request waits for one step of every other session."""
 _EACH: Final = 200
 """The memory overhead of a key in a block, in bytes."""
 _POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})-[0-9a-f]{1,8}")
@@ -127,13 +124,13 @@ class Patterns:
         shown = self._scope.policy.shown_ranges
         return union(span for prefix in self.prefixes for span in shown(prefix + b"*")[0])
 
-    def all_keys(self, database: StoredDatabase, batch_keys: int = STEP_KEYS) -> Keys:
-        """Yield the matching keys of a database, about ``batch_keys`` at a time. Keys created or
-        removed meanwhile may be missed."""
+    def all_keys(self, database: StoredDatabase) -> Keys:
+        """Yield the matching keys of a database. Keys created or removed meanwhile may be
+        missed."""
         named = self.choose([key for key in self.exact if database.value(key) is not None])
         if self.prefixes:
             yield from (() for _ in database.key_index.build())
-            size = max(1, batch_keys // (1 + len(self.prefixes) // 50))
+            size = max(1, STEP_KEYS // (1 + len(self.prefixes) // 50))
             for keys in database.key_index.slices(self.ranges(), size):
                 yield named + self.choose([key for key in keys if key not in self.exact])
                 named = []

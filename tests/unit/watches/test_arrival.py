@@ -12,7 +12,6 @@ from nuntwist.database.queries import window
 from nuntwist.protocol.jsonrpc import queries
 from nuntwist.watches import catch_up
 from tests.support.memory_nodes.busy_node import send, visitor_at
-from tests.support.memory_nodes.plugins import node_with
 from tests.support.memory_nodes.rules import Site
 
 RULES = """
@@ -65,11 +64,3 @@ def test_a_limited_number_of_short_queries_is_cached() -> None:
     assert queries.query_with("a*", b'{"from":"b"}') is not first
     long = b'{"from":"%b"}' % (b"b" * queries.MAX_CACHED_BYTES)
     assert queries.query_with("a*", long) is not queries.query_with("a*", long)
-
-
-@pytest.mark.parametrize(("count", "sizes"), [(300, [300]), (600, [100] * 6)])
-def test_a_back_end_gets_a_large_first_state_in_short_steps(count: int, sizes: list[int]) -> None:
-    page = node_with().page("d")
-    page.call("transaction", operations=[{"key": f"k/{n}", "value": 1} for n in range(count)])
-    page.call("watch", patterns=["k/*"])
-    assert [len(message["params"]["changes"]) for message in page.notifications] == sizes
