@@ -24,6 +24,9 @@ COMBINED_KEYS: Final = 200
 applies them."""
 COMBINED_BYTES: Final = 256 << 10
 """The maximum size of the values in a combined request."""
+COMBINED_ELEMENTS: Final = 2_000
+"""The maximum number of array elements in a combined request. If an index has to process too many
+at once, the node makes its watchers subscribe again."""
 
 Writes: TypeAlias = list[dict[str, Any]]
 """The parameters of several ``set`` requests."""
@@ -121,13 +124,22 @@ def _groups(batch: Writes) -> Iterator[Writes]:
     """Divide a batch into runs that fit one transaction, which may write each key only once."""
     group: dict[str, dict[str, Any]] = {}
     size = 0
+    elements = 0
     for write in batch:
-        value_size = len(write["value"])
-        is_full = len(group) == COMBINED_KEYS or size + value_size > COMBINED_BYTES
+        value = bytes(write["value"])
+        # The commas overestimate the elements, which is safe.
+        new_elements = value.count(b",") + 1 if b"[" in value else 0
+        is_full = (
+            len(group) == COMBINED_KEYS
+            or size + len(value) > COMBINED_BYTES
+            or elements + new_elements > COMBINED_ELEMENTS
+        )
         if is_full or write["key"] in group:
             yield list(group.values())
             group = {}
             size = 0
+            elements = 0
         group[write["key"]] = write
-        size += value_size
+        size += len(value)
+        elements += new_elements
     yield list(group.values())

@@ -67,6 +67,13 @@ def test_many_small_writes_are_combined(
     assert db.count("k/*") == 0
 
 
+@pytest.mark.parametrize(("tags", "transactions", "sets"), [(10, 1, 0), (20, 2, 0), (50, 0, 200)])
+def test_long_arrays_are_divided_among_requests(tags: int, transactions: int, sets: int) -> None:
+    db = MemoryDatabase(node_with(), "d")
+    db.set_many({key: {"tags": list(range(tags))} for key in ones(200)})
+    assert (methods(db)["transaction"], methods(db)["set"]) == (transactions, sets)
+
+
 def test_a_repeated_key_begins_a_new_transaction(db: MemoryDatabase) -> None:
     db.set_many([*ones(70).items()] * 2)
     assert (set(db.query("k/*").values()), methods(db)["set"]) == ({2}, 0)
