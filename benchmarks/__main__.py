@@ -271,14 +271,17 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
         if not section.groups & options.only:
             continue
         began = time.monotonic()
+        stolen_before = report.steal_seconds()
         new_rows, new_failures = collect([section.rows(bench, earlier)])
-        say(f"{section.title} took {time.monotonic() - began:.0f} s")
+        elapsed = time.monotonic() - began
+        say(f"{section.title} took {elapsed:.0f} s")
         if not (new_rows or new_failures):
             continue
         rows += new_rows
         failures += new_failures
         table = report.table(new_rows, names, targets=options.action == "run")
         new_text = f"\n## {section.title}\n\n{table}\n"
+        new_text += report.steal_warning(report.steal_seconds() - stolen_before, elapsed)
         if new_failures:
             new_text += "\nThe rest of this benchmark has failed.\n"
         print(new_text, end="", flush=True)

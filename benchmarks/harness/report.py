@@ -12,7 +12,12 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+import psutil
+
 from benchmarks.harness.figures import Reach, Row, Side, Target, spread
+
+MAX_STEAL = 0.05
+"""The share of a core that the host may withhold before the results say so."""
 
 
 def number(value: float) -> str:
@@ -113,6 +118,22 @@ def table(
         + " |"
         for line in lines
     )
+
+
+def steal_seconds() -> float:
+    """Return the time for which the host has kept the cores of this virtual machine waiting."""
+    return float(getattr(psutil.cpu_times(), "steal", 0.0))
+
+
+def steal_warning(stolen: float, elapsed: float) -> str:
+    """Return a paragraph for a section that the host has disturbed, or else an empty string.
+
+    :param stolen: by how much :func:`steal_seconds` has grown in the ``elapsed`` seconds.
+    """
+    if stolen <= MAX_STEAL * elapsed:
+        return ""
+    share = f"{100 * stolen / elapsed:.0f} %"
+    return f"\nThe host was busy: the steal time was {share} of a core, which lengthens waits.\n"
 
 
 def side_as_data(side: Side | None) -> dict[str, object] | None:

@@ -33,7 +33,7 @@ from benchmarks.harness.figures import (
     spread,
 )
 from benchmarks.harness.load import Channel, LoadError, Outcome, check
-from benchmarks.harness.report import cells, goal, number, row_as_data, shares, table
+from benchmarks.harness.report import cells, goal, number, row_as_data, shares, steal_warning, table
 from benchmarks.harness.section import Section
 from benchmarks.harness.servers import Node, ServerError
 from benchmarks.harness.wire import (
@@ -302,6 +302,10 @@ class TestReport:
     def test_an_absolute_target_adds_the_spread_of_the_result(self) -> None:
         row = Row("delivery-1000-bulk", "", "%", Side([40, 60]), Side([20, 20]))
         assert cells(row, True)[4:8] == ["2.00 to 3.00; 40 to 60 %", "2", ">= 50 %", "unclear"]
+
+    def test_a_busy_host_is_reported(self) -> None:
+        assert steal_warning(5.0, 100.0) == ""
+        assert "steal time was 20 % of a core" in steal_warning(20.0, 100.0)
 
     def test_a_comparison_has_custom_column_names_and_no_targets(self) -> None:
         head = table(self.rows, ("this tree", "v0.1.0"), targets=False).splitlines()[0]
