@@ -104,6 +104,7 @@ class _Cached:
     :ivar address: the IP address of the session that first requested it; None for an admin.
     :ivar used: when it was last used.
     :ivar has_trusted_user: whether a session other than a visitor's has used it.
+    :ivar counted: its bytes in the total of the cache. Writes change its size between sweeps.
     """
 
     identity: _Identity
@@ -111,6 +112,7 @@ class _Cached:
     address: str | None
     used: float
     has_trusted_user: bool = False
+    counted: int = 0
 
     @property
     def is_unused(self) -> bool:
@@ -296,8 +298,8 @@ class IndexCache(NodePart):
             index = ArrayIndex(database, prefix, ranges, shows, paths, owner=self)
         else:
             index = FieldIndex(database, prefix, ranges, shows, paths)
-        self._size += index.size
         cached = self._cached[identity] = _Cached(identity, index, address, 0.0)
+        self._count(cached)
         self._by_prefix.setdefault(keys, SortedDict()).setdefault(prefix, []).append(cached)
         self._by_address.setdefault(address, {})[cached] = None
         if self._timer is None:
@@ -313,10 +315,8 @@ class IndexCache(NodePart):
         self, cached: _Cached, weight: int, charge: Callable[[int], None], session: Session
     ) -> Iterator[None]:
         index = cached.index
-        size = index.size
         for work in index.build(weight):
-            self._size = self._size + index.size - size
-            size = index.size
+            self._count(cached)
             self.total_work += work
             try:
                 charge(work)
@@ -437,7 +437,7 @@ class IndexCache(NodePart):
         unused = (cached for cached in everything if cached.is_unused)
         for cached in chain(unused, _by_memory(everything, session, size)):
             chosen.append(cached)
-            if (lacking := lacking - cached.index.size) <= 0:
+            if (lacking := lacking - cached.counted) <= 0:
                 break
         else:
             raise self._refusal(_NO_ROOM, ErrorKind.TOO_LARGE)
@@ -487,6 +487,12 @@ class IndexCache(NodePart):
             raise self._refusal(refusal, ErrorKind.TOO_LARGE)
         self._drop(chosen)
 
+    def _count(self, cached: _Cached) -> None:
+        """Bring the total up to date with the size of one index."""
+        if self._cached.get(cached.identity) is cached:
+            self._size += cached.index.size - cached.counted
+            cached.counted = cached.index.size
+
     def _drop(self, cached: _Cached) -> None:
         index = cached.index
         places = self._by_prefix[cached.index.keys]
@@ -498,13 +504,14 @@ class IndexCache(NodePart):
             del self._by_prefix[index.keys]
         if not self._by_address[cached.address]:
             del self._by_address[cached.address]
-        self._size -= index.size
+        self._size -= cached.counted
         self._scheduler.work(index.close())
 
     def _sweep(self) -> None:
         now = self._scheduler.seconds()
         # Recompute the total, because writes have changed the sizes of the indexes.
-        self._size = sum(cached.index.size for cached in self._cached.values())
+        for cached in self._cached.values():
+            self._count(cached)
         for cached in list(self._cached.values()):
             if not cached.is_unused:
                 cached.used = now

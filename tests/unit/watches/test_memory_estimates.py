@@ -76,3 +76,13 @@ def test_empty_indexes_are_evicted_at_the_limit_of_memory() -> None:
     for room in range(30):
         assert "entries" in page.call("get", pattern=f"rooms/{room}/*")
     assert 5 < len(site.node.node.indexes._cached) < 10
+
+
+def test_evicting_an_index_that_has_grown_frees_only_what_was_counted() -> None:
+    site = Site(RULES, MemoryNode(limits=Limits(indexes=4)))
+    page = site.visitor("ann")
+    page.call("get", pattern="rooms/a/*")
+    room = site.node.node.indexes.room
+    site.set({f"rooms/a/{number}": {} for number in range(50)})
+    page.call("get", pattern="rooms/b/*")
+    assert site.node.node.indexes.room == room
