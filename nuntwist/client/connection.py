@@ -346,7 +346,7 @@ class ReconnectingSession:
     @property
     def combines_writes(self) -> bool:
         """Whether independent writes should be combined in transactions."""
-        return not self.requests.is_visitor
+        return self.requests.may_combine
 
     def submit(self, request: PendingRequest) -> GiveUp:
         """Queue a request; it is sent in order, as soon as there is a connection."""
@@ -751,6 +751,7 @@ class ReconnectingSession:
         self._ahead_ms = outcome.time - self._host.seconds() * 1000
         self.requests.message_limit = outcome.message_limit or None
         self.requests.is_visitor = outcome.rights == "rules"
+        self.requests.may_combine = not (self.requests.is_visitor or outcome.single_writes)
         self.requests.retry_token = outcome.retry_token
         self._renewed_at = self._host.seconds()
         if self._is_ready:

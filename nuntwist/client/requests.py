@@ -12,7 +12,8 @@ during the pause.
 A *combined* request is a transaction that stands for independent writes, its *parts*. If it is
 refused, the parts take its place in the queue, so that each gets its own outcome. Nothing may
 overtake them, so the queue waits while a combined request is in flight. A visitor sends only the
-parts, because the access rules judge a visitor's transaction as a whole.
+parts, because the access rules judge a visitor's transaction as a whole. So does a client whose
+login has returned ``single_writes``.
 
 A pending request is in one :class:`RequestState`, which changes as follows::
 
@@ -39,6 +40,8 @@ from msgspec import json
 
 from nuntwist.client.errors import Closed, Invalid, NuntwistError, OutcomeUnknown, TooLarge
 
+RETRY_BYTES: Final = 128
+"""The room that a combined request leaves for the parameters that its retry would add."""
 MAX_IN_FLIGHT: Final = 64
 """The maximum number of writes in flight. A node stores this many results per session, so that it
 can respond to a retried write without running it again."""
@@ -162,6 +165,7 @@ class Requests:
     :param seconds: returns the wall time.
     :ivar message_limit: the node's maximum message size in bytes; None before the first login.
     :ivar is_visitor: whether the latest login was that of a visitor under access rules.
+    :ivar may_combine: whether that login allows combined requests.
     :ivar retry_token: the token of the present login, with the log index of the latest position.
     :ivar is_paused: whether the writes wait for a rate limit.
     """
@@ -171,6 +175,7 @@ class Requests:
         self._seconds = seconds
         self.message_limit: int | None = None
         self.is_visitor = False
+        self.may_combine = True
         self.retry_token = ""
         self.is_paused = False
         # The requests that are QUEUED or EARLY, in order.
@@ -246,7 +251,7 @@ class Requests:
                 self._dequeue(request)
                 self._transmit(request, request.params, RequestState.SENT)
                 continue
-            if self.is_visitor and not request.may_be_done and self.split(request):
+            if not self.may_combine and not request.may_be_done and self.split(request):
                 continue
             once = request.once or self._last_number + 1
             if not self._may_follow(once):
@@ -342,7 +347,8 @@ class Requests:
         except (TypeError, ValueError) as error:
             return self._refuse(request, Invalid(f"the request is not JSON: {error}"))
         # An oversized message would make the node close the connection, at every retry.
-        if self.message_limit is not None and len(text) > self.message_limit:
+        reserve = RETRY_BYTES if request.make_parts and not request.may_be_done else 0
+        if self.message_limit is not None and len(text) + reserve > self.message_limit:
             reason = f"a request may have at most {self.message_limit} bytes"
             return self._refuse(request, TooLarge(reason))
         self._last_id = request_id

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NoReturn
@@ -84,6 +84,7 @@ class Logins:
 
     :param info: has the credentials of the admin.
     :param throttle: remembers the failed logins of each address.
+    :param validated: the names of the databases with validators; the empty name stands for all.
     """
 
     catalogue: Catalogue
@@ -93,6 +94,7 @@ class Logins:
     provider_keys: openid.ProviderKeys
     access: Access
     throttle: LoginThrottle
+    validated: Set[bytes]
     presence: Presence
     visitors: Visitors
     idempotency: IdempotencyTable
@@ -158,6 +160,7 @@ class Logins:
             if given.can_pause and session.identity.login_index is None:
                 self._pause_newcomer(session, database)
             session.identity.note_login(self.journal.visible, given.can_pause)
+            has_validators = b"" in self.validated or database.name in self.validated
             return LoggedIn(
                 resumed=saved is not None,
                 time=int(self.access.clock.wall() * 1000.0),
@@ -170,6 +173,7 @@ class Logins:
                 roles=[role.decode() for role in principal.roles] if principal.is_visitor else None,
                 token=new_token,
                 node=self.info.public_id,
+                single_writes=has_validators and database.rules is not None,
             )
 
         if given.visitor is not None:

@@ -497,6 +497,7 @@ class Node:
             provider_keys=self.provider_keys,
             access=self.access,
             throttle=self.login_throttle,
+            validated=self.pipeline.validated,
             presence=self.presence,
             visitors=Visitors(self.access, self.buckets, self.secrets.random_bytes),
             idempotency=self.pipeline.idempotency,

@@ -26,7 +26,8 @@ COMBINED_BYTES: Final = 256 << 10
 """The maximum size of the values in a combined request."""
 COMBINED_ELEMENTS: Final = 2_000
 """The maximum number of array elements in a combined request. If an index has to process too many
-at once, the node makes its watchers subscribe again."""
+at once, the node makes its watchers subscribe again. A key can be in several indexes, so a request
+with arrays also has no more writes than pipelining would send together."""
 
 Writes: TypeAlias = list[dict[str, Any]]
 """The parameters of several ``set`` requests."""
@@ -129,16 +130,22 @@ def _groups(batch: Writes) -> Iterator[Writes]:
         value = bytes(write["value"])
         # The commas overestimate the elements, which is safe.
         new_elements = value.count(b",") + 1 if b"[" in value else 0
+        max_keys = MAX_IN_FLIGHT if elements or new_elements else COMBINED_KEYS
+        # A transaction could move a file between two keys, which single writes must not do.
+        may_have_file = b'"file":' in value
         is_full = (
-            len(group) == COMBINED_KEYS
+            len(group) >= max_keys
             or size + len(value) > COMBINED_BYTES
             or elements + new_elements > COMBINED_ELEMENTS
         )
-        if is_full or write["key"] in group:
+        if is_full or may_have_file or write["key"] in group:
             yield list(group.values())
             group = {}
             size = 0
             elements = 0
+        if may_have_file:
+            yield [write]
+            continue
         group[write["key"]] = write
         size += len(value)
         elements += new_elements

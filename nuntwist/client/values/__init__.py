@@ -104,6 +104,7 @@ class Body(Struct, gc=False):
     retry_token: str = ""
     time: int = 0
     message_limit: int = 0
+    single_writes: bool = False
     node: str = ""
     event: str = ""
     reason: str = ""

@@ -132,6 +132,8 @@ class LoggedIn(Struct, omit_defaults=True):
     :ivar roles: the roles of a visitor; None for others.
     :ivar token: the token for an anonymous visitor's future logins; None for others.
     :ivar node: the public id of the node, which ``/readyz`` also sends; empty if it is standalone.
+    :ivar single_writes: whether a client must not combine independent writes in a transaction,
+        because the validators would then see the counts from before all of them.
     """
 
     resumed: bool
@@ -145,6 +147,7 @@ class LoggedIn(Struct, omit_defaults=True):
     roles: list[str] | None = None
     token: str | None = None
     node: str = ""
+    single_writes: bool = False
 
 
 # -- rules -----------------------------------------------------------------------------------------

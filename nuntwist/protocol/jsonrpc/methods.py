@@ -339,7 +339,7 @@ METHODS: Final = {
     "login": Method(
         LoginParams, login, "database [token] [user] [session]",
         "resumed time user rights message_limit outbox late_retries retry_token [roles] [token]"
-        " [node]",
+        " [node] [single_writes]",
         "Selects a database, or renews the token.",
     ),
     "get": Method(

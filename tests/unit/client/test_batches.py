@@ -13,10 +13,12 @@ from nuntwist.base.limits import Limits, Quota
 from nuntwist.client.calls.batches import submit_batch
 from nuntwist.client.connection import GiveUp
 from nuntwist.client.requests import PendingRequest, RequestKind
-from nuntwist.plugins import ProposedWrite
+from nuntwist.plugins import ProposedWrite, Refused
+from nuntwist.testing import MemoryNode
+from tests.support.memory_nodes import stored_files
 from tests.support.memory_nodes.memory_client import MemoryDatabase
 from tests.support.memory_nodes.plugins import Validator, node_with, refuse_bad
-from tests.support.memory_nodes.rules import Site, token_of
+from tests.support.memory_nodes.rules import QA, Site, token_of
 
 RULES = """
 [keys."k/{id}"]
@@ -67,11 +69,40 @@ def test_many_small_writes_are_combined(
     assert db.count("k/*") == 0
 
 
-@pytest.mark.parametrize(("tags", "transactions", "sets"), [(10, 1, 0), (20, 2, 0), (50, 0, 200)])
+@pytest.mark.parametrize(("tags", "transactions", "sets"), [(1, 3, 8), (30, 3, 8), (50, 0, 200)])
 def test_long_arrays_are_divided_among_requests(tags: int, transactions: int, sets: int) -> None:
     db = MemoryDatabase(node_with(), "d")
     db.set_many({key: {"tags": list(range(tags))} for key in ones(200)})
     assert (methods(db)["transaction"], methods(db)["set"]) == (transactions, sets)
+
+
+def test_a_validator_sees_the_counts_of_the_earlier_keys() -> None:
+    def freeze(write: ProposedWrite) -> None:
+        if write.key == "questions/1" and write.old and write.old["votes"]:
+            raise Refused("the question has votes")
+
+    db = MemoryDatabase(Site(QA, MemoryNode(plugins=[Validator(freeze)])).node, "d", token="t")
+    db.set("questions/1", {"text": "a"})
+    votes = {f"votes/1/u{number}": True for number in range(70)}
+    with pytest.raises(client.Invalid, match="the question has votes"):
+        db.set_many({**votes, "questions/1": {"text": "b"}})
+
+
+def test_a_file_is_not_moved_to_another_key() -> None:
+    site = Site(stored_files.RULES)
+    stored_files.attach(site.node, "photos/1", b"one")
+    stored_files.attach(site.node, "photos/2", b"two")
+    db = MemoryDatabase(site.node, "d", token="t")
+    swapped = {"photos/1": db.get("photos/2"), "photos/2": db.get("photos/1")}
+    with pytest.raises(client.Invalid, match="a file belongs to one key"):
+        db.set_many(swapped | ones(70))
+
+
+def test_a_transaction_without_room_for_its_retry_is_split(db: MemoryDatabase) -> None:
+    db.set_many(ones(100))
+    db.driver.connection.requests.message_limit = len(db.driver.sent[-1]) + 10
+    db.set_many(ones(100))
+    assert (methods(db)["transaction"], methods(db)["set"]) == (1, 100)
 
 
 def test_a_repeated_key_begins_a_new_transaction(db: MemoryDatabase) -> None:
