@@ -16,7 +16,7 @@ from pathlib import Path
 from benchmarks.cluster import lag
 from benchmarks.harness import sets
 from benchmarks.harness.bench import Bench, alternate
-from benchmarks.harness.figures import Row, Side, percentile
+from benchmarks.harness.figures import ENOUGH_ROUNDS, Row, Side, percentile
 from benchmarks.harness.servers import Node, ask, closing_all
 
 RATE = 500
@@ -71,7 +71,7 @@ def _delays(bench: Bench, writer: Node, watcher: Node) -> list[float]:
     """Return the milliseconds from sending each write until the watcher receives its event."""
     with closing_all([*writer.connect(1), *watcher.connect(1)]) as (writing, watching):
         ask(watching, b"watch k\n", 1)
-        times = lag.moments(writing, watching, RATE, bench.settings.seconds / 2)
+        times = lag.moments(writing, watching, RATE, bench.settings.seconds * 2.5)
     return [(event - sent) * 1000 for sent, _, event in times]
 
 
@@ -82,7 +82,7 @@ def _delay_rows(bench: Bench, name: str, url: str, bully: Sequence[Node]) -> Ite
             # Other load on the machine increases the delay. As a baseline, also measure a replica
             # set that uses the built-in (Bully) replication.
             turns = [partial(_delays, bench, nodes[place], nodes[2]) for nodes in (two, bully)]
-            results = alternate(turns, bench.settings.rounds)
+            results = alternate(turns, min(ENOUGH_ROUNDS, bench.settings.rounds))
             for rank, share in (("p50", 0.5), ("p99", 0.99)):
                 title = f"{name}: write at a {kind} to event elsewhere, {rank}, beside Bully"
                 sides = [

@@ -46,7 +46,7 @@ def _run(bench: Bench, replicas: int, concern: str) -> Iterator[Row]:
             fill(bench, server, KEY_SPACE)
         for depth in DEPTHS:
             players: list[Player] = [
-                (server, partial(_drive, bench, server, _ring(server, depth, waits)))
+                (server, partial(_drive, bench, server, _ring(server, depth, waits), nodes))
                 for server in servers
             ]
             sides = bench.turns(players)
@@ -73,5 +73,9 @@ def with_wait(ring: Ring) -> Ring:
     )
 
 
-def _drive(bench: Bench, server: Server, ring: Ring) -> float:
-    return drive(bench, server.connect(bench.settings.connections), ring)
+def _drive(bench: Bench, server: Server, ring: Ring, nodes: list[Node]) -> float:
+    rate = drive(bench, server.connect(bench.settings.connections), ring)
+    # A secondary that is still catching up would take CPU time from the turn of Redis.
+    for secondary in nodes[1:]:
+        sets.wait_until(partial(sets.follows, nodes[0], secondary), "a node to catch up")
+    return rate

@@ -48,4 +48,8 @@ class Section:
         ours, theirs = alternate([partial(run, bench.tree), partial(run, earlier)], runs)
         for our_rows, their_rows in zip(ours, theirs, strict=True):
             for our_row, their_row in zip(our_rows, their_rows, strict=True):
-                yield replace(our_row, baseline=their_row.ours)
+                # The revision replaces any other baseline that the title names.
+                title = (
+                    our_row.title.partition(" beside ")[0] if our_row.baseline else our_row.title
+                )
+                yield replace(our_row, title=title.rstrip(","), baseline=their_row.ours)

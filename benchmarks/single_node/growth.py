@@ -188,8 +188,8 @@ def _requests(bench: Bench, ours: Sequence[_Filled], theirs: Sequence[_Filled]) 
         title = f"{kind.title}: {ours[-1].keys:,} keys beside {SMALL:,}"
         yield Row(f"growth-{name}", title, "µs", large, small)
         if theirs:
-            earlier = _by_size(kind, theirs, bench.settings.rounds)[-1]
-            yield Row(f"growth-{name}-earlier", "  beside the revision", "µs", large, earlier)
+            sides = _by_size(kind, [ours[-1], theirs[-1]], bench.settings.rounds)
+            yield Row(f"growth-{name}-earlier", "  beside the revision", "µs", *sides)
 
 
 # -- index builds ----------------------------------------------------------------------------------

@@ -60,6 +60,15 @@ def cost(nodes: Sequence[Node], work: Callable[[], object], operations: int) -> 
     return (sum(map(processor_seconds, nodes)) - before) * 1e6 / operations
 
 
+def delivery_cost(
+    bench: Bench, nodes: Sequence[Node], channels: list[Channel], writes: int
+) -> float:
+    """Return the CPU time of one delivery, in microseconds. The first channel is the writer."""
+    bench.engine.deliver(channels, fanout.WARM_UP_WRITES)
+    watchers = len(channels) - 1
+    return cost(nodes, partial(bench.engine.deliver, channels, writes), writes * watchers)
+
+
 def until_idle(*nodes: Node) -> None:
     """Wait until nodes have ended their work in the background, such as a snapshot."""
     while cost(nodes, partial(time.sleep, 0.2), 1) > 5_000:
@@ -196,13 +205,7 @@ def _deliveries(watch: Callable[[Node, str], tuple[list[socket.socket], Ring]], 
         with closing_all([*node.connect(1), *watchers]) as (writer, *_):
             channels = [Channel(writer, once(node.dialect.set(f"{room}/1".encode(), value_of(1))))]
             channels += [Channel(watcher, event) for watcher in watchers]
-
-            def turn() -> float:
-                deliver = partial(bench.engine.deliver, channels)
-                deliver(fanout.WARM_UP_WRITES)
-                return cost(nodes, partial(deliver, rounds), rounds * WATCHERS)
-
-            yield turn
+            yield partial(delivery_cost, bench, nodes, channels, rounds)
 
     return load
 

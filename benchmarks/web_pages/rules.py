@@ -26,7 +26,7 @@ from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ask, closing_all
 from benchmarks.harness.wire import Request, once, ring
 from benchmarks.single_node.fanout import PONG
-from benchmarks.single_node.processor import Turn, cost, take_turns, until_idle
+from benchmarks.single_node.processor import Turn, cost, delivery_cost, take_turns, until_idle
 from benchmarks.web_pages import json_dialect, reconnect
 
 SECRET = "0123456789abcdef0123456789abcdef"
@@ -167,6 +167,16 @@ def _deliveries(bench: Bench, ours: Node, other: Node) -> Row:
     rounds = max(1, bench.settings.deliveries // 20 // json_dialect.WATCHERS)
     turns = list[Turn]()
     pages: list[socket.socket] = []
+
+    def send_pongs() -> None:
+        # The node would disconnect these clients, which do not respond to pings.
+        for page in pages:
+            page.sendall(PONG)
+
+    def turn(node: Node, channels: list[Channel]) -> float:
+        send_pongs()
+        return delivery_cost(bench, [node], channels, rounds)
+
     with ExitStack() as opened:
         for node, connect in ((ours, visitor), (other, _back_end)):
             admit_visitors(node)
@@ -178,11 +188,8 @@ def _deliveries(bench: Bench, ours: Node, other: Node) -> Row:
                 channels.append(Channel(page, json_dialect.CHANGE))
                 pages.append(page)
                 if number % 100 == 99:
-                    # The node would disconnect these clients, which do not respond to pings.
-                    for idle in pages:
-                        idle.sendall(PONG)
-            deliver = partial(bench.engine.deliver, channels, rounds)
-            turns.append(partial(cost, [node], deliver, rounds * json_dialect.WATCHERS))
+                    send_pongs()
+            turns.append(partial(turn, node, channels))
         title = "A delivery to visitors beside sessions with one token"
         return Row("rules-delivery", title, "µs", *take_turns(turns, bench.settings.rounds))
 
