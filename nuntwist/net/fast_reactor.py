@@ -54,13 +54,9 @@ and not in line with the input of connected clients."""
 YIELD_SECONDS = 0.005
 """How long a shared port is not polled after it has left a connection to another process."""
 BULK_READS = 8
-"""The usual number of bulk connections (whose last read filled the buffer) that one iteration
+"""The maximum number of bulk connections (whose last read filled the buffer) that one iteration
 reads, which takes about 3 ms. Reading thousands would delay every client by half a second, so they
 are read round-robin, after the other connections."""
-MANY_BULK = 256
-MANY_BULK_READS = 32
-"""That number if more than ``MANY_BULK`` are ready. Each poll reports all of them again, so with
-fewer reads, polling would take longer than reading."""
 MANY_EVENTS = 32
 READ_SECONDS = 0.02
 """If a poll returns more than ``MANY_EVENTS`` events, the reactor iteration reads sockets for this
@@ -438,13 +434,12 @@ class FastLoop:
         self._postponed = dict.fromkeys(chain(waiting, late))
 
     def _read_bulk(self, descriptors: list[int]) -> None:
-        """Read a few of the connections with much input, round-robin."""
+        """Read up to ``BULK_READS`` of the connections with much input, round-robin."""
         reactor = self._reactor
         count = len(descriptors)
-        reads = MANY_BULK_READS if count > MANY_BULK else BULK_READS
-        if count > reads:
-            self._next_bulk = start = (self._next_bulk + reads) % count
-            descriptors = (descriptors + descriptors)[start : start + reads]
+        if count > BULK_READS:
+            self._next_bulk = start = (self._next_bulk + BULK_READS) % count
+            descriptors = (descriptors + descriptors)[start : start + BULK_READS]
         for descriptor in descriptors:
             selectable = reactor._selectables.get(descriptor)
             # The connection may have closed meanwhile, and another one may have its descriptor.

@@ -92,27 +92,3 @@ def test_a_port_accepts_less_while_reads_are_postponed(
     port = fast_reactor.FastPort(0, Mock(), reactor=Mock())
     port.doRead()
     assert port.numberAccepts == accepts
-
-
-@pytest.mark.parametrize(("count", "reads"), [(256, 8), (320, 32)])
-def test_bulk_connections_take_turns_and_a_long_poll_reads_more(
-    monkeypatch: pytest.MonkeyPatch, count: int, reads: int
-) -> None:
-    monkeypatch.setattr(fast_reactor, "monotonic", lambda: 0.0)
-    read: list[int] = []
-    transports: dict[int, Any] = {}
-    for descriptor in range(count):
-        transport = transports[descriptor] = FastTransport.__new__(FastTransport)
-        transport.expected = fast_reactor.LARGE_READ
-        transport.read_ready = partial(read.append, descriptor)
-    reactor = SimpleNamespace(
-        _selectables=transports,
-        _poller=SimpleNamespace(poll=lambda *_: [(descriptor, 1) for descriptor in transports]),
-        threadCallQueue=[],
-        running=True,
-    )
-    monkeypatch.setattr(fast_reactor, "ITERATIONS", 1)
-    FastLoop(reactor, HeapClock()).install()
-    for _ in range(count // reads):
-        reactor.doIteration(0.0)
-    assert sorted(read) == list(transports)
