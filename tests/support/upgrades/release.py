@@ -1,0 +1,27 @@
+"""A fixture with the code of the previous release, from the history of the repository."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes.harness import ROOT
+
+PREVIOUS_RELEASE = "d8ae964c459ac4c3061e29a9a5c45472800a87e6"
+"""The commit of release 2.2.0."""
+CROWD = "tests/integration/javascript/crowd.mjs"
+"""A program that runs 200 JavaScript clients of the release in whose folder it is."""
+
+
+@pytest.fixture(scope="module")
+def previous_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a folder with the code of the previous release."""
+    if not (ROOT / ".git").exists() or (ROOT / ".git/shallow").exists():
+        pytest.skip("this checkout lacks the history of the repository")
+    folder = tmp_path_factory.mktemp("previous-release")
+    command = ["git", "archive", PREVIOUS_RELEASE, "nuntwist", "twisted", CROWD]
+    archive = subprocess.check_output(command, cwd=ROOT)
+    subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+    return folder
