@@ -184,12 +184,11 @@ def live_through(day: Awaitable[None], site: DaySite) -> None:
     assert [line for line in site.warnings() if CAMPAIGN or not BUSY_MACHINE.search(line)] == []
 
 
-@pytest.mark.parametrize("front", ["bare", "caddy"])
+@pytest.mark.parametrize("front", ["bare", "caddy"] if CAMPAIGN else ["caddy"])
 def test_a_class_and_an_office_meet_no_limit_on_512_mib(tmp_path: Path, front: str) -> None:
     need_files(4000)
     with running_site(tmp_path, "512MiB", has_caddy=front == "caddy") as site:
-        # Only with HTTP/2 does a browser request more than six photos at once.
-        album_size = 60 if CAMPAIGN or front == "caddy" else 6
+        album_size = 60
         site.fill(album_size)
         live_through(day_of_class_and_office(site, album_size), site)
 

@@ -18,6 +18,7 @@ from nuntwist.interfaces import MAX_ENTRY
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.simulation.clients.client import Request
 from tests.simulation.node import address_of
+from tests.support.cases import one_measured
 from tests.support.memory_sets import memory_engine
 from tests.support.memory_sets.engine_set import EngineSet
 from tests.support.memory_sets.quiet_set import QuietSet
@@ -89,7 +90,7 @@ def bully() -> QuietSet:
 # -- on an engine ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("writer", [1, 2, 3])
+@pytest.mark.parametrize("writer", one_measured([1, 2, 3]))
 @pytest.mark.parametrize("largest", [0, 1000], ids=["read-only", "claims fit"])
 def test_all_nodes_are_not_ready_while_the_engine_refuses_appends(
     writer: int, largest: int

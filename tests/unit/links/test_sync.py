@@ -16,6 +16,7 @@ from nuntwist.links import interrupted_chunks, sync, tombstones
 from nuntwist.links.passes import Passes
 from nuntwist.links.site import Site
 from nuntwist.links.tombstones import HORIZON_SECONDS
+from tests.support.cases import one_measured
 from tests.support.memory_sets.sites import MemorySite, World
 
 SLOW = 512_000 / 8
@@ -68,7 +69,7 @@ def breaks_until(world: World, is_done: Callable[[], bool], each: Callable[[int]
 
 
 @pytest.mark.parametrize("is_full", [False, True], ids=["changes", "all keys"])
-@pytest.mark.parametrize("event", ["nothing", "main", "ship", "clean"])
+@pytest.mark.parametrize("event", one_measured(["nothing", "main", "ship", "clean"]))
 def test_a_sync_resumes_where_it_stopped(is_full: bool, event: str) -> None:
     world, main, ship = pair()
     world.cut(ship)

@@ -21,6 +21,7 @@ from nuntwist.net.large_requests import (
 )
 from nuntwist.sessions.eviction import STALL_SECONDS
 from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport, client_frame
+from tests.support.cases import one_measured
 
 LIMIT = 4 << 20
 SIZE = 900_000
@@ -105,7 +106,7 @@ def run(node: MemoryNode, senders: Sequence[Sender | Attacker], seconds: float) 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("addresses", [1, 20])
+@pytest.mark.parametrize("addresses", one_measured([1, 20]))
 def test_a_crowd_waits_for_longer_than_the_timeout_and_is_served(
     node: MemoryNode, kind: str, addresses: int
 ) -> None:

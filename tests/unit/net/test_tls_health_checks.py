@@ -15,6 +15,7 @@ from nuntwist.net.tls import ReloadableContext
 from nuntwist.net.tls_transport import TlsTransport
 from nuntwist.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN
 from nuntwist.testing import MemoryNode, MemoryTransport
+from tests.support.cases import one_measured
 from tests.support.inputs.certificates import Authority
 
 ADDRESS = "192.168.1.1"
@@ -67,7 +68,7 @@ class HealthCheck:
             self._clock.callLater(0.02, self._poll)
 
 
-@pytest.mark.parametrize("task_seconds", [0.1, 0.4])
+@pytest.mark.parametrize("task_seconds", one_measured([0.1, 0.4]))
 @pytest.mark.parametrize("caller", ["back end", "visitor"])
 def test_a_crowd_at_one_address_passes_its_health_checks_between_long_tasks(
     tmp_path: Path, caller: str, task_seconds: float

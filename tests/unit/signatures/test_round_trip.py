@@ -19,6 +19,7 @@ from typing_extensions import TypedDict
 from nuntwist.app import App, Context, Id, QueryContext
 from nuntwist.client.values import encode
 from nuntwist.testing import MemoryNode
+from tests.support.cases import one_measured
 from tests.support.memory_nodes.rules import Site
 
 
@@ -114,7 +115,7 @@ def enclosed(hint: Any, sent: Any, value: Any) -> list[tuple[Any, Any, Any]]:
     ]
 
 
-@pytest.mark.parametrize("kind", [*RECORDS, *VALUES], ids=lambda kind: kind.__name__)
+@pytest.mark.parametrize("kind", one_measured([*RECORDS, *VALUES]), ids=lambda kind: kind.__name__)
 def test_a_value_is_the_same_at_each_stage(kind: Any) -> None:
     # pytest-twisted cannot parametrize a test of Hypothesis itself.
     check_stages(kind)

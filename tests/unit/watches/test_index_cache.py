@@ -17,6 +17,7 @@ from nuntwist.database.queries.field_index import FieldIndex, sort_key
 from nuntwist.database.ranges import EVERYTHING
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import index_cache
+from tests.support.cases import seeds
 from tests.support.memory_nodes.json_node import kind
 
 LARGE = 1_000
@@ -45,7 +46,7 @@ def indexes(database: StoredDatabase) -> int:
     return sum(map(len, database.key_index.followers.values()))
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", seeds(5))
 def test_indexes_are_right_after_writes_during_their_build(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

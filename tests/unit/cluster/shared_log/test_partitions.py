@@ -23,6 +23,7 @@ from nuntwist.testing.clock import Process
 from tests.simulation.clients.client import Request
 from tests.simulation.clients.host import PlainHost, url_of
 from tests.simulation.node import address_of
+from tests.support.cases import one_measured
 from tests.support.memory_sets.engine_set import EngineSet
 
 LOGIN = f"auth {USER} {PASSWORD}", "use-db d t"
@@ -67,7 +68,7 @@ def currencies(nodes: EngineSet, place: int, seconds: float) -> set[Staleness]:
     return seen
 
 
-@pytest.mark.parametrize("is_written_to", [False, True])
+@pytest.mark.parametrize("is_written_to", one_measured([False, True]))
 @pytest.mark.parametrize(
     ("size", "readers", "side"), [(3, 0, (1,)), (2, 1, (1,)), (3, 2, (1, 4)), (5, 0, (1, 2))]
 )
