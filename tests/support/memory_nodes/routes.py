@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from nuntwist.app import App, Response
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.testing import Connection, MemoryNode
 
 
-def start(app: App) -> MemoryNode:
-    node = MemoryNode(plugins=[app])
+def start(app: App, **options: Any) -> MemoryNode:
+    node = MemoryNode(plugins=[app], **options)
     node.policy.trusted = TrustedProxies(["192.168.1.1"])
     node.admin("create-db shop tok")
     node.clock.advance(1)

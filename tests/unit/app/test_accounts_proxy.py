@@ -8,7 +8,9 @@ from unittest import mock
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import ISSLTransport
 from twisted.logger import capturedLogs, formatEvent
+from zope.interface import alsoProvides
 
 from nuntwist.app import accounts_proxy as proxy
 from nuntwist.net.http.router import HttpResource
@@ -106,6 +108,13 @@ def test_only_a_trusted_proxy_names_the_host(site: Site, trusted: list[str], hos
     page = Connection(site.node, site.http)
     page.deliver(f"OPTIONS /v1/db/app/call HTTP/1.1\r\n{headers}\r\n\r\n".encode())
     assert page.taken().split()[1] == (b"204" if trusted else b"403")
+
+
+def test_a_request_over_tls_is_forwarded_as_https(site: Site) -> None:
+    client = Connection(site.node, site.http)
+    alsoProvides(client.transport, ISSLTransport)
+    client.deliver(b"GET /accounts/login/ HTTP/1.1\r\n\r\n")
+    assert b"X-Forwarded-Proto: https\r\n" in site.upstream[0].taken()
 
 
 def test_a_large_body_is_refused(site: Site) -> None:
@@ -294,6 +303,12 @@ def test_a_lasting_crowd_is_refused_at_once_but_not_a_burst_or_because_of_a_floo
     assert not any(client.taken() for client in burst)
     assert site.ask(200).taken().endswith(b'"retry_after_ms":50}') == is_refused
     assert not site.ask(201, "valid").taken()
+
+
+def test_requests_that_wait_to_be_parsed_count_as_a_crowd(site: Site) -> None:
+    assert site.http.early_refusal(unparsed=100, is_at_capacity=False) is None
+    site.node.clock.advance(proxy.QUEUE_SECONDS)
+    assert site.http.early_refusal(unparsed=100, is_at_capacity=False) is not None
 
 
 def test_a_long_queue_that_moves_fast_refuses_nobody(site: Site) -> None:

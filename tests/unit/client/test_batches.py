@@ -12,7 +12,7 @@ from nuntwist import client
 from nuntwist.base.limits import Limits, Quota
 from nuntwist.client.calls.batches import submit_batch
 from nuntwist.client.connection import GiveUp
-from nuntwist.client.requests import PendingRequest, RequestKind
+from nuntwist.client.requests import MAX_IN_FLIGHT, PendingRequest, RequestKind
 from nuntwist.plugins import ProposedWrite, Refused
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes import stored_files
@@ -197,6 +197,13 @@ def test_a_timeout_withdraws_the_rest_and_frees_the_queue(db: MemoryDatabase) ->
     give_up = begin(db, ones(400), [])
     assert isinstance(give_up(), client.WriteTimeout)
     assert db.query("k/*") == ones(200)
+
+
+def test_a_timeout_withdraws_the_unsent_writes_of_a_split_transaction(db: MemoryDatabase) -> None:
+    db.driver.connection.requests.message_limit = 500
+    give_up = begin(db, ones(100), [])
+    assert isinstance(give_up(), client.WriteTimeout)
+    assert db.query("k/*") == ones(MAX_IN_FLIGHT)
 
 
 def test_combined_ephemeral_keys_return_after_an_outage() -> None:

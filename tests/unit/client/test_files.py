@@ -10,10 +10,12 @@ from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 from pydantic import BaseModel
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import Clock
 from werkzeug.datastructures import FileStorage
 
 from nuntwist import client
@@ -248,6 +250,15 @@ def test_a_cancelled_deferred_gives_its_ticket_back(node: MemoryNode) -> None:
 def test_closing_the_database_ends_an_upload(db: MemoryDatabase) -> None:
     with pytest.raises(client.Closed):
         db.upload("photo", CONTENT, on_progress=lambda *_: db.close())
+
+
+def test_closing_the_database_after_an_upload_leaves_no_timer(node: MemoryNode) -> None:
+    clock = Clock()
+    with mock.patch.object(MemoryDriver, "call_later", clock.callLater):
+        db = MemoryDatabase(node)
+        db.upload("photo", b"small")
+        db.close()
+    assert not clock.getDelayedCalls()
 
 
 def test_an_open_file_outlives_its_url_but_never_mixes_two_files(db: MemoryDatabase) -> None:

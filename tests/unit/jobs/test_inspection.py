@@ -183,3 +183,17 @@ def test_a_start_logs_a_repeating_job_whose_function_is_gone() -> None:
 
 def test_an_application_without_stored_jobs_reports_zeros() -> None:
     assert set(gauge(start(shop()), "jobs_by_state", "state").values()) == {0}
+
+
+def test_a_start_without_the_application_logs_its_repeating_job() -> None:
+    app = new_app()
+
+    @app.job(every=10)
+    async def poll(db: JobDatabase) -> None:
+        pass
+
+    files = SimulatedFiles()
+    start(app, files)
+    with capturedLogs() as events:
+        start(None, killed(files))
+    assert any("1 job of poll that this node cannot run" in formatEvent(event) for event in events)

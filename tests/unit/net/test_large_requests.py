@@ -270,6 +270,14 @@ def test_the_small_requests_of_the_admin_do_not_give_way(node: MemoryNode) -> No
     assert memory.room_for_large == memory.room
 
 
+def test_a_small_request_after_a_large_one_counts_as_small(node: MemoryNode) -> None:
+    sender = Sender(node, "tcp", speed=250_000)
+    run(node, [sender], 5)
+    assert sender.is_served
+    sender.protocol.dataReceived(b"x" * 60_000)
+    assert node.policy.input_memory.kept_by_small == 60_000
+
+
 def fill_with_commands(node: MemoryNode) -> list[MemoryTransport]:
     """Count input that is complete, and waits to run."""
     clients = [node.tcp() for _ in range(24)]

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from nuntwist.base.limits import Limits
+from nuntwist.database.queries.window import SPARE_ITEMS
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.busy_node import call
 from tests.support.memory_nodes.rules import Site
@@ -68,6 +69,20 @@ def test_a_watch_takes_little_more_memory_than_is_counted(name: str) -> None:
     own = snapshot.filter_traces([tracemalloc.Filter(True, "*/nuntwist/*")])
     measured = sum(trace.size for trace in own.traces if trace.size < 32_000)
     assert measured < 1.4 * (counted() - before)
+
+
+def test_a_live_query_is_not_counted_again_after_each_burst_of_writes() -> None:
+    site = Site(RULES)
+    page = site.node.page("d", "t")
+    call(page, "watch", query={"pattern": ROOM, "shallow": True})
+    totals = []
+    for value in range(2):
+        writes = [
+            {"key": f"rooms/a/b/{number}", "value": value} for number in range(2 * SPARE_ITEMS)
+        ]
+        assert "version" in site.back_end.call("transaction", operations=writes)
+        totals.append(site.node.node.pipeline.subscriptions.total)
+    assert totals[0] == totals[1]
 
 
 def test_empty_indexes_are_evicted_at_the_limit_of_memory() -> None:

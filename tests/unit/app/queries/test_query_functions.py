@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -549,3 +550,17 @@ def test_a_write_at_a_linked_site_changes_a_result() -> None:
     there.do('set n/1 {"tags":["blue","red"]}')
     world.run()
     assert results(page) == [[], ["n/1"]]
+
+
+def test_a_crowd_that_leaves_a_shared_result_leaves_no_large_tables_behind() -> None:
+    site = QuerySite(lambda context: 1)
+    page = site.watcher("ann", "public")
+    crowd = [site.visitor("ann") for _ in range(30)]
+    for number, other in enumerate(crowd):
+        other.protocol.session.identity.set_address(f"192.0.2.{number}")
+        assert "window" in watch(other, "public")
+    for other in crowd:
+        other.close()
+    (topic,) = page.protocol.session.watches.results.values()
+    assert sys.getsizeof(topic.sessions) < 600
+    assert sys.getsizeof(topic.result.addresses) < 600

@@ -22,8 +22,9 @@ from nuntwist.access.tokens.jwt import SigningKeys
 from nuntwist.app import App, Context, Database, Id, Refused, Request, Response
 from nuntwist.app.routes.forms import parse_urlencoded
 from nuntwist.commit.journal import Staleness
+from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.proxy import TrustedProxies
-from nuntwist.testing import MemoryNode
+from nuntwist.testing import Connection, MemoryNode, MemoryTransport
 from tests.support.memory_nodes.jobs import ask, new_app
 from tests.support.memory_nodes.routes import Client, start
 
@@ -120,6 +121,17 @@ def test_a_request_has_cookies_and_the_url_that_a_trusted_proxy_reports() -> Non
         body = Client(node, "GET /a/%7e?b=%20+", b"", *headers).wait()[2]
         assert json.loads(body) == [f"{origin}/a/%7e?b=%20+", {"a": "ä", "b": "c d"}]
         node.policy.trusted = TrustedProxies()
+
+
+def test_a_client_behind_a_proxy_is_refused_at_its_limit_of_connections() -> None:
+    app = new_app()
+    app.route("/a")(lambda db, request: Response(json=1))
+    node = start(app, policy=PolicySettings(per_address=1))
+    slots = node.policy.connections
+    slots.add("203.0.113.1")
+    for address, status in ((1, 429), (2, 200)):
+        with mock.patch.object(MemoryTransport, "slot", slots.add(None), create=True):
+            assert Client(node, "GET /a", address=address).wait()[0] == status
 
 
 @pytest.fixture
@@ -240,3 +252,10 @@ def test_a_long_boundary_is_refused() -> None:
     assert not form("b" * 200)
     with pytest.raises(Refused, match="200 characters"):
         form("b" * 201)
+
+
+def test_a_request_needs_no_host_header(node: MemoryNode) -> None:
+    client = Connection(node, node.site)
+    client.deliver(b"GET /me HTTP/1.0\r\n\r\n")
+    node.run_threads(until=client.transport.value)
+    assert client.taken().split()[1] == b"200"

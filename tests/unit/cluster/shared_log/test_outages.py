@@ -38,7 +38,8 @@ class Page(PlainHost):
     def __init__(self, nodes: EngineSet, *places: int, **login: Any) -> None:
         urls = [url_of(place) for place in places]
         login.setdefault("token", "t")
-        settings = ConnectionSettings(urls, "d", logs=False, **login)
+        login.setdefault("logs", False)
+        settings = ConnectionSettings(urls, "d", **login)
         self.messages: list[bytes] = []
         self.outcomes: list[Any] = []
         self.connections = 0
@@ -142,6 +143,12 @@ def test_writes_wait_and_run_once_in_order(nodes: EngineSet, loses_primary: bool
     end_outage(nodes)
     assert [json.loads(bytes(outcome.value)) for outcome in page.outcomes] == [*range(1, 41)]
     assert page.connections == 1
+
+
+def test_a_client_logs_why_it_waits(nodes: EngineSet, caplog: pytest.LogCaptureFixture) -> None:
+    page = Page(nodes, 2, logs=True)
+    run_outage(nodes, 15.0)
+    assert caplog.messages.count(f"waiting for {page.core.problem}") == 1
 
 
 def test_a_short_failover_is_not_noticed(nodes: EngineSet) -> None:
