@@ -29,7 +29,6 @@ class JobOversight(NodePart):
     """What a primary does about stored jobs, whether or not it has the code to run them.
 
     :param apps: the applications, by the name of their database.
-    :ivar may_run_jobs: False if this primary could not record that its restored jobs are held.
     """
 
     def __init__(
@@ -40,7 +39,7 @@ class JobOversight(NodePart):
         self._journal = pipeline.journal
         self._state = pipeline.state
         self._scheduler = pipeline.scheduler
-        self.may_run_jobs = True
+        self._must_hold = False
         self._restored_index: int | None = None
 
     def note_restore(self, index: int) -> None:
@@ -50,21 +49,29 @@ class JobOversight(NodePart):
 
     def become_primary(self) -> None:
         """Hold restored jobs, and report those that cannot run. No part may write before this."""
-        self.may_run_jobs = True
         # Jobs from restored snapshots may already have run, so hold them for the admin. This is not
         # needed if the log has grown since, because the node has then caught up with a running
         # replica set, and its jobs are current.
-        if self._restored_index == self._journal.index:
+        self._must_hold = self._restored_index == self._journal.index
+        self.hold_restored_jobs()
+        for database in self._catalogue.by_name.values():
+            if database.jobs:
+                self._scheduler.work(self._log_mismatches(database))
+
+    def hold_restored_jobs(self) -> bool:
+        """Hold the restored jobs, if this primary has yet to do so.
+
+        :return: False if the log has no room to record that. No job may start then.
+        """
+        if self._must_hold:
+            self._scheduler.open_turn()
             try:
                 for database in self._catalogue.by_name.values():
                     hold_jobs(self._state, database)
             except CommandError:
-                # The log has no room to record that the jobs are held. They still must not run.
-                self.may_run_jobs = False
-                return
-        for database in self._catalogue.by_name.values():
-            if database.jobs:
-                self._scheduler.work(self._log_mismatches(database))
+                return False
+            self._must_hold = False
+        return True
 
     def _log_mismatches(self, database: StoredDatabase) -> Iterator[None]:
         """Log the stored jobs that this node cannot run. This yields before each job, so that

@@ -56,7 +56,6 @@ class Jobs(NodePart):
     def __init__(self, node: Node, executors: Mapping[bytes, Executor]) -> None:
         self._apps: Mapping[bytes, App] = node.apps
         self._writer = node.writer
-        self._oversight = node.job_oversight
         self._totals = node.counters.functions
         self._errors = node.plugin_calls.recent_errors
         outcomes = Outcomes(node.writer, node.plugin_calls, node.info)
@@ -69,9 +68,8 @@ class Jobs(NodePart):
 
     def become_primary(self) -> None:
         """Begin to run jobs; called when this node becomes the primary, before it logs anything."""
-        if self._oversight.may_run_jobs:
-            for runner in self._runners.values():
-                runner.become_primary()
+        for runner in self._runners.values():
+            runner.become_primary()
 
     @property
     def running(self) -> int:

@@ -72,6 +72,7 @@ class Runner:
         self._jobs: Mapping[str, Job] = node.apps[name].jobs
         self._writer = node.writer
         self._journal = node.journal
+        self._oversight = node.job_oversight
         self._clock = node.clock
         self._requests = node.local_requests
         self._outcomes = outcomes
@@ -255,7 +256,8 @@ class Runner:
             self._database = None
             return
         # While writes are refused, neither the start nor the end of a run could be stored.
-        if self._journal.refusal is None and self._may_start:
+        may_start = self._journal.refusal is None and self._may_start
+        if may_start and self._oversight.hold_restored_jobs():
             self._update_queue(database)
             self._store_starts(database)
         self._launch_next()

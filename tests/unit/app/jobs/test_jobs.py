@@ -265,8 +265,17 @@ def test_restored_jobs_do_not_run_if_the_log_has_no_room_to_hold_them(
     files = snapshots_with_a_job()
     monkeypatch.setattr(testing, "Node", partial(Node, is_new=True))
     monkeypatch.setattr(oversight, "hold_jobs", Mock(side_effect=CommandError(b"the log is full")))
-    start(mailer, files).clock.advance(3_600)
+    node = start(mailer, files)
+    node.clock.advance(60)
     assert mailer.ids == []
+    # When the log has room again, they are held, and new jobs run.
+    monkeypatch.undo()
+    node.clock.advance(5)
+    assert states(start(None, killed(files))) == ["held"]
+    ids = order(node)["value"]
+    node.clock.advance(5)
+    assert mailer.ids == ids
+    assert sorted(states(node)) == ["held", "running"]
 
 
 def test_a_start_from_snapshots_alone_holds_jobs(
