@@ -262,6 +262,18 @@ class _Pool:
         )
         return next(iter(self._evictable[address, rank]))
 
+    def room_before_new_connection(self, now: float) -> float:
+        """Return how many slots can be taken before the next victim is a proxy's new connection,
+        whose first request is still on its way; infinite if there is none."""
+        victim = self.victim(held=0)
+        if victim is None or victim.is_limited:
+            return math.inf
+        for older, slot in enumerate(self._evictable[victim.address, victim.rank]):
+            idle = slot.idle
+            if idle is not None and not idle.was_used and now < idle.since + GRACE_SECONDS:
+                return self.room + older
+        return math.inf
+
     def newest_visitor(self, address: str) -> Slot | None:
         """Return the slot of rank ``VISITOR`` that an address has taken last."""
         return next(reversed(self._evictable.get((address, SlotPriority.VISITOR), ())), None)
@@ -337,6 +349,14 @@ class ConnectionLimit:
     def is_crowded(self) -> bool:
         """Whether nearly all connections are in use, and not idle."""
         return self._regular.is_crowded
+
+    def accept_allowance(self) -> float:
+        """Return how many connections a port for clients may accept now; infinite for any number.
+
+        A busy proxy opens hundreds of connections before it sends their requests. They have to wait
+        in the listen backlog, or they would evict each other before their clients are known.
+        """
+        return self._regular.room + self._spare.room_before_new_connection(self._seconds())
 
     def add(self, host: str | None, *, may_stay_spare: bool = False) -> Slot | None:
         """Return a slot for a new connection, or None if the connection is refused.

@@ -52,7 +52,7 @@ BUSY_ACCEPTS = 8
 """That number while many reads are postponed. Further connections then wait in the listen backlog,
 and not in line with the input of connected clients."""
 YIELD_SECONDS = 0.005
-"""How long a shared port is not polled after it has left a connection to another process."""
+"""How long a port is not polled after it has left its connections in the listen backlog."""
 BULK_READS = 8
 """The maximum number of bulk connections (whose last read filled the buffer) that one iteration
 reads, which takes about 3 ms. Reading thousands would delay every client by half a second, so they
@@ -226,14 +226,14 @@ class CountedPort:
     factory: Any
     reactor: Any
     _is_waiting = False
-    _balancing: tuple[Callable[[], int], IClock] | None = None
+    _share: Callable[[], int] | None = None
 
-    def balance(self, allowance: Callable[[], int], clock: IClock) -> None:
+    def balance(self, allowance: Callable[[], int]) -> None:
         """Share the new connections with other processes that listen on the same socket.
 
         :param allowance: returns how many connections this process may accept now.
         """
-        self._balancing = allowance, clock
+        self._share = allowance
 
     def doRead(self) -> None:
         """Accept at most ``ACCEPTS`` connections at a time. By default, Twisted would accept more
@@ -241,14 +241,12 @@ class CountedPort:
         if self._is_waiting:
             return
         evictions = self.factory.limit.evictions
-        self.numberAccepts = ACCEPTS
-        if self._balancing is not None:
-            allowance, clock = self._balancing
-            self.numberAccepts = allowance()
-            if not self.numberAccepts:
-                self.reactor.removeReader(self)
-                clock.callLater(YIELD_SECONDS, self._poll_again)
-                return
+        share = ACCEPTS if self._share is None else self._share()
+        self.numberAccepts = int(min(share, self.factory.accept_allowance()))
+        if not self.numberAccepts:
+            self.reactor.removeReader(self)
+            self.factory.call_later(YIELD_SECONDS, self._poll_again)
+            return
         if postponed_reads(self.reactor) > MANY_EVENTS:
             self.numberAccepts = min(self.numberAccepts, BUSY_ACCEPTS)
         super().doRead()  # type: ignore[misc]  # of Twisted's

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import os
 import socket
 import stat
@@ -89,11 +90,16 @@ class PortFactory:
         self._policy = policy
         self._proxied = proxied
         self.limit = policy.connections
+        self.call_later = policy.call_later
         self._spare = spare
         self._newest: Slot | None = None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._factory, name)
+
+    def accept_allowance(self) -> float:
+        """Return how many connections the port may accept now. Nodes and monitoring never wait."""
+        return math.inf if self._spare else self.limit.accept_allowance()
 
     def buildProtocol(self, addr: IAddress) -> IProtocol | None:
         """Create a protocol, or return None so that the port closes the connection."""

@@ -528,7 +528,7 @@ class DatabaseService(MultiService):
         if self._is_worker:
             balancer.report_missed_links(self.node.registry)
         for port in self._ports.shared:
-            port.balance(balancer.allowance, self._clock)
+            port.balance(balancer.allowance)
 
     def _add_timers(self) -> None:
         node = self.node

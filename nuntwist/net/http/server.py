@@ -332,7 +332,7 @@ class HttpConnection(HTTPChannel):
             self._count_for(self.client_address)
         account = self._account
         scheduler.open_turn()
-        if is_first_get and self._is_from_proxy and self._policy.connections.is_crowded:
+        if is_first_get and self._is_from_proxy and self._has_scarce_slot():
             # A proxy opens a connection for each image. In the scheduler's queue, those that will
             # be refused would take the last slots. The rate of accepting limits this work.
             self._feed()
@@ -343,6 +343,11 @@ class HttpConnection(HTTPChannel):
             if self._input.startswith(_IMPATIENT):
                 task = SkippableTask(task, self._is_client_waiting)
             scheduler.submit(account, task)
+
+    def _has_scarce_slot(self) -> bool:
+        """Whether this connection has one of the last slots or a spare one."""
+        connections = self._policy.connections
+        return connections.is_crowded or connections.is_spare(self.transport)
 
     def _feed(self) -> None:
         scheduler = self.site.pipeline.scheduler

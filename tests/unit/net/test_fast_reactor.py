@@ -89,6 +89,6 @@ def test_a_port_accepts_less_while_reads_are_postponed(
 ) -> None:
     monkeypatch.setattr(fast_reactor, "postponed_reads", lambda _: postponed)
     monkeypatch.setattr(tcp.Port, "doRead", Mock())
-    port = fast_reactor.FastPort(0, Mock(), reactor=Mock())
+    port = fast_reactor.FastPort(0, Mock(accept_allowance=lambda: 100), reactor=Mock())
     port.doRead()
     assert port.numberAccepts == accepts

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from twisted.internet import tcp
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.net.connection_slots import SPARE, SlotPriority
+from nuntwist.net.connection_slots import GRACE_SECONDS, SPARE, SlotPriority
+from nuntwist.net.fast_reactor import ACCEPTS, FastPort
+from nuntwist.net.listeners import PortFactory
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport
 from tests.support.memory_nodes.routes import Client
 from tests.support.memory_nodes.rules import Site
@@ -156,11 +160,64 @@ def test_a_burst_of_images_on_a_busy_node_does_not_take_the_last_connections(
     assert gallery.node.node.counters.evicted == 0
 
 
+def test_a_request_in_a_spare_slot_does_not_wait_for_the_scheduler(
+    gallery: Gallery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scheduler = gallery.node.node.pipeline.scheduler
+    monkeypatch.setattr(scheduler, "run_now", lambda *_: False)
+    monkeypatch.setattr(scheduler, "submit", lambda *_: None)
+    for _ in range(CONNECTIONS):
+        Connection(gallery.node, gallery.node.site)
+    assert gallery.get("/").status == 200
+
+
+def accept_a_burst(node: MemoryNode, *, spare: bool = False) -> tuple[list[Connection], Mock]:
+    """Let a port read a long listen backlog ten times. Return its connections and its reactor."""
+    accepted: list[Connection] = []
+
+    def accept(port: FastPort) -> None:
+        accepted.extend(Connection(node, node.site) for _ in range(port.numberAccepts))
+
+    reactor = Mock()
+    port = FastPort(0, PortFactory(node.site, node.policy, spare=spare), reactor=reactor)
+    port.connected = True
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(tcp.Port, "doRead", accept)
+        for _ in range(10):
+            port.doRead()
+    return accepted, reactor
+
+
+def test_a_burst_of_a_proxy_waits_in_the_backlog_until_its_requests_arrive(
+    gallery: Gallery,
+) -> None:
+    node = gallery.node
+    burst, reactor = accept_a_burst(node)
+    assert len(burst) == CONNECTIONS + SPARE
+    assert aborted(burst) == []
+    assert reactor.removeReader.called
+    node.clock.advance(0.01)
+    assert reactor.addReader.called
+    for connection in burst:
+        connection.deliver(b"GET / HTTP/1.1\r\nHost: n\r\nX-Forwarded-For: 10.0.0.1\r\n\r\n")
+    assert accept_a_burst(node)[0]
+
+
+def test_silent_connections_of_a_proxy_stop_a_port_only_briefly(gallery: Gallery) -> None:
+    node = gallery.node
+    accept_a_burst(node)
+    assert not accept_a_burst(node)[0]
+    assert accept_a_burst(node, spare=True)[0]
+    node.clock.advance(GRACE_SECONDS)
+    assert accept_a_burst(node)[0]
+
+
 def test_unfinished_requests_of_30_addresses_evict_no_unread_connection(gallery: Gallery) -> None:
     node = gallery.node
     head = b"POST / HTTP/1.1\r\nX-Forwarded-For: 10.0.0.%d\r\nContent-Length: 9\r\n\r\n"
     for number in range(CONNECTIONS + SPARE):
         Connection(node, node.site).deliver(head % (number % 30))
+    assert node.policy.connections.accept_allowance() >= ACCEPTS
     assert aborted([Connection(node, node.site) for _ in range(20)]) == []
 
 
