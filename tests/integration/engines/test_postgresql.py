@@ -153,6 +153,28 @@ def test_a_start_may_be_repeated_while_the_server_is_read_only(server: Postgres)
         open_engine(f"{server.url}?options=-cdefault_transaction_read_only%3Don", "set", None)
 
 
+def test_a_read_only_server_is_refused_if_another_host_may_have_replaced_it(
+    server: Postgres, free_port: int
+) -> None:
+    url = f"{url_of(server.port, free_port)}?options=-cdefault_transaction_read_only%3Don"
+    with pytest.raises(psycopg.OperationalError, match="read-only"):
+        postgresql.PostgresConnector(url, "NUN_OPLOG").connect()
+
+
+def test_the_checkpoint_log_closes_its_idle_connection(
+    server: Postgres, caller: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = caller.open(f"{server.url}?application_name=idler").checkpoints
+    monkeypatch.setattr("nuntwist.cluster.shared_log.postgresql.IDLE_SECONDS", 0.0)
+    ((began,),) = server.sql("SELECT now()")
+    caller.result(log.read(1000, 1))
+    newer = f"application_name = 'idler' AND backend_start > '{began}'"
+    wait_until(
+        lambda: not server.sql(f"SELECT pid FROM pg_stat_activity WHERE {newer}"),
+        "the end of the connection",
+    )
+
+
 def test_a_checkpoint_is_not_continued_on_another_server(server: Postgres, caller: Caller) -> None:
     engine = caller.open(server.url)
     for step in (partial(engine.checkpoints.append, 1000, b"a"), partial(engine.entries.trim, 1)):
@@ -344,6 +366,23 @@ def test_a_connection_is_kept_although_its_call_has_timed_out(
     caller.cancel(reading)
     proxy.switch("open")
     assert caller.result(log.read(1000, 1)).entries == []
+    assert proxy.accepted == before + 1
+
+
+def test_a_closed_engine_does_not_connect_for_its_queued_calls(
+    server: Postgres, caller: Caller
+) -> None:
+    proxy = caller.stack.enter_context(closing(FaultProxy(server.port)))
+    engine = caller.open(f"{url_of(proxy.port)}?connect_timeout=60")
+    before = proxy.accepted
+    proxy.switch("delays")
+    reads = [engine.checkpoints.read(1000, 1) for _ in range(2)]
+    wait_until(lambda: proxy.accepted > before, "the connection attempt")
+    engine.close()
+    proxy.switch("open")
+    for reading in reads:
+        with pytest.raises(EngineUnavailable, match="the connection is closed"):
+            caller.result(reading)
     assert proxy.accepted == before + 1
 
 

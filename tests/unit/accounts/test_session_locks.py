@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import psycopg
 import pytest
 
-from nuntwist.accounts.config import AccountsStartError, PostgresLocation
+from nuntwist.accounts.config import AccountsStartError, AccountsUnreachable, PostgresLocation
 from nuntwist.accounts.postgresql import AccountsSchema, SessionLocks
 from nuntwist.base.postgresql import PostgresConnector
 
@@ -47,6 +47,13 @@ def test_a_lock_is_released_only_on_the_connection_that_got_it(
 
 def test_two_replica_sets_share_no_locks() -> None:
     assert schema("one").lock_number("write") != schema("two").lock_number("write")
+
+
+def test_a_refused_connection_is_temporary_only_for_the_url_that_the_node_uses() -> None:
+    error = AccountsUnreachable("Connection refused")
+    shared = AccountsSchema(PostgresLocation("postgresql://host/db", "shop", "NUN_OPLOG"))
+    assert shared.is_temporary(error)
+    assert not schema().is_temporary(error)
 
 
 def test_errors_name_the_variable_and_hide_the_password(monkeypatch: pytest.MonkeyPatch) -> None:
