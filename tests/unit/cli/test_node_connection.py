@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from nuntwist.cli import node_connection
+from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.node_connection import NodeConnection
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.protocol.framing import frame
@@ -55,11 +56,16 @@ class MemorySocket:
 
 
 @pytest.fixture
-def wire(monkeypatch: pytest.MonkeyPatch) -> MemorySocket:
+def thread_class() -> Mock:
+    return Mock()
+
+
+@pytest.fixture
+def wire(thread_class: Mock, monkeypatch: pytest.MonkeyPatch) -> MemorySocket:
     # The node's own pings are too rare to show that it is alive, as when it runs a slow command.
     wire = MemorySocket(ping_seconds=2 * MAX_SILENCE)
     monkeypatch.setattr(node_connection, "time", SimpleNamespace(monotonic=wire.node.clock.seconds))
-    monkeypatch.setattr("threading.Thread", Mock())
+    monkeypatch.setattr("threading.Thread", thread_class)
     return wire
 
 
@@ -74,6 +80,19 @@ def connection(wire: Any) -> Iterator[NodeConnection]:
 def test_the_response_is_that_of_a_post(connection: NodeConnection) -> None:
     commands = f"{LOGIN};restore-begin new;restore-drop 1;restore-commit 1;backup-read 7"
     assert connection.run(commands, 1.0) == MemoryNode().post(commands)
+
+
+def test_a_transfer_reaches_a_local_node_without_the_proxy_and_closes_its_socket(
+    wire: MemorySocket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    socket = Mock(wraps=wire, setsockopt=Mock())
+    connect = Mock(return_value=socket)
+    monkeypatch.setattr("socket.create_connection", connect)
+    monkeypatch.setenv("http_proxy", "proxy.example:3128")
+    with RemoteNode(URL.geturl(), "", "", ca_file=None, timeout=1.0).pinned() as node:
+        assert node.send(LOGIN) == "valid auth\n"
+    assert connect.call_args.args[0] == ("localhost", 80)
+    socket.close.assert_called_once()
 
 
 @pytest.mark.parametrize(
@@ -115,14 +134,18 @@ def test_only_a_node_that_responds_to_pings_gets_the_whole_timeout(
 
 
 def test_heartbeats_keep_an_idle_connection_open(
-    connection: NodeConnection, wire: MemorySocket, monkeypatch: pytest.MonkeyPatch
+    connection: NodeConnection,
+    wire: MemorySocket,
+    thread_class: Mock,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def wait(seconds: float) -> bool:
         wire.node.clock.advance(seconds)
         return wire.node.clock.seconds() > 600.0
 
     monkeypatch.setattr(connection._closed, "wait", wait)
-    connection._send_heartbeats()
+    thread_class.return_value.start.assert_called_once()
+    thread_class.call_args.kwargs["target"]()
     assert connection.run(LOGIN, 1.0) == "valid auth\n"
 
 

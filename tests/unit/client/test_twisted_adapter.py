@@ -1,0 +1,33 @@
+"""The connections of the client for Twisted, on a reactor in memory."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+from twisted.internet.defer import CancelledError
+from twisted.internet.endpoints import TCP4ClientEndpoint
+from twisted.internet.testing import MemoryReactorClock
+
+from nuntwist.client import twisted as for_twisted
+from nuntwist.client.health import SLOW_OPEN_SECONDS
+
+
+def test_a_health_check_closes_its_connection_after_the_response(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # This reactor cannot resolve host names.
+    monkeypatch.setattr(for_twisted, "HostnameEndpoint", TCP4ClientEndpoint)
+    reactor = MemoryReactorClock()
+    urls = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
+    connecting = for_twisted.connect(urls, "board", token="tok", reactor=reactor)
+    reactor.advance(SLOW_OPEN_SECONDS)
+    _, _, factory, *_ = reactor.tcpClients[1]
+    check, transport = factory.buildProtocol(None), Mock()
+    check.makeConnection(transport)
+    assert transport.write.call_args.args[0].startswith(b"HEAD /healthz ")
+    check.dataReceived(b"HTTP/1.1 200 OK\r\n")
+    transport.abortConnection.assert_not_called()
+    check.dataReceived(b"\r\n")
+    transport.abortConnection.assert_called_once()
+    connecting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
