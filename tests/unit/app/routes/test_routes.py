@@ -403,6 +403,20 @@ def test_a_wrong_declaration_is_refused(
         App().route(path, **options)(function or (lambda db, request: Response()))
 
 
+def test_a_request_for_an_unlisted_host_is_refused_in_plain_text() -> None:
+    app = App()
+
+    @app.route("/page")
+    def page(db: Database, request: Request) -> Response:
+        return Response(status=204)
+
+    node = start(app)
+    node.site.handlers = [RouteHandler(node.application.routes, (), hosts=["b.example"])]
+    status, _, body = Client(node, "GET /page").wait()
+    assert status == 403
+    assert body.startswith(b"routes do not respond to this host")
+
+
 def test_only_listed_origins_may_read_the_responses_and_refusals_of_routes() -> None:
     app = new_app()
 
