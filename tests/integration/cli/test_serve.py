@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -161,6 +162,8 @@ def test_one_command_restores_keys_files_and_accounts_on_a_new_volume(folder: Pa
         ann.sign_in()
         ann.photo(upload="sunrise")
         run(*nun_db, "backup-app", data / "backup")
+    # An offline restore needs this record to leave memory for the accounts server.
+    assert json.loads((data / "backup" / "processes.json").read_text())["accounts"]
     lost = data.rename(folder.with_name("lost"))
     shutil.copytree(lost / "backup", data / "backup")
     with serving(log, *command, **variables, ACCOUNTS_MAIL="smtp://mail.test"):
