@@ -20,7 +20,7 @@ A few *spare* slots exist beyond the limit, and are shared by the same rule. The
 other nodes, and connections that cannot be classified before their first bytes arrive: a connection
 to the TCP port may come from a node, and a trusted proxy has not reported its client's address yet.
 
-Every operation takes constant time.
+The time of an operation does not grow with the number of connections.
 """
 
 from __future__ import annotations
@@ -354,9 +354,14 @@ class ConnectionLimit:
         """Return how many connections a port for clients may accept now; infinite for any number.
 
         A busy proxy opens hundreds of connections before it sends their requests. They have to wait
-        in the listen backlog, or they would evict each other before their clients are known.
+        in the listen backlog, or they would evict each other before their clients are known. None
+        waits for an idle connection, so this closes one if there is no other room.
         """
-        return self._regular.room + self._spare.room_before_new_connection(self._seconds())
+        room = self._regular.room + self._spare.room_before_new_connection(self._seconds())
+        if room:
+            return room
+        has_closed = self._close_idle(self._regular, None) or self._close_idle(self._spare, None)
+        return 1 if has_closed else 0
 
     def add(self, host: str | None, *, may_stay_spare: bool = False) -> Slot | None:
         """Return a slot for a new connection, or None if the connection is refused.

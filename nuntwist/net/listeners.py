@@ -98,7 +98,8 @@ class PortFactory:
         return getattr(self._factory, name)
 
     def accept_allowance(self) -> float:
-        """Return how many connections the port may accept now. Nodes and monitoring never wait."""
+        """Return how many connections the port may accept now. The TCP and metrics ports never
+        wait, because other nodes and monitoring use them."""
         return math.inf if self._spare else self.limit.accept_allowance()
 
     def buildProtocol(self, addr: IAddress) -> IProtocol | None:

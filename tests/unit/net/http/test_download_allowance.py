@@ -212,6 +212,14 @@ def test_silent_connections_of_a_proxy_stop_a_port_only_briefly(gallery: Gallery
     assert accept_a_burst(node)[0]
 
 
+@pytest.mark.parametrize("place", [0, -1], ids=["regular", "spare"])
+def test_a_burst_does_not_wait_for_an_idle_connection(gallery: Gallery, place: int) -> None:
+    burst, _ = accept_a_burst(gallery.node)
+    burst[place].deliver(b"HEAD /healthz HTTP/1.1\r\nHost: n\r\n\r\n")
+    assert len(accept_a_burst(gallery.node)[0]) == 1
+    assert aborted(burst) == []
+
+
 def test_unfinished_requests_of_30_addresses_evict_no_unread_connection(gallery: Gallery) -> None:
     node = gallery.node
     head = b"POST / HTTP/1.1\r\nX-Forwarded-For: 10.0.0.%d\r\nContent-Length: 9\r\n\r\n"
