@@ -86,7 +86,12 @@ def running_pair() -> Iterator[tuple[Postgres, Postgres]]:
 def pair(running_pair: tuple[Postgres, Postgres]) -> Iterator[tuple[Postgres, Postgres]]:
     yield running_pair
     running_pair[1].resume()
-    running_pair[0].sql("DROP TABLE IF EXISTS nuntwist_heads, nuntwist_entries")
+    # The creation of the tables may have waited for the standby. Without its lock, they could
+    # appear in the middle of this statement, which would then drop only the second one.
+    running_pair[0].sql(
+        "SELECT pg_advisory_xact_lock(hashtext('nuntwist'));"
+        " DROP TABLE IF EXISTS nuntwist_heads, nuntwist_entries"
+    )
 
 
 def refusal(url: str) -> str:
