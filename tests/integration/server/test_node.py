@@ -45,6 +45,21 @@ def test_the_player_fails_on_a_response_that_differs_from_the_recording(node: Pr
         player.step({**row, "got": {"a": ["pong\n", "ok \n", "ok \n"]}}, 0.3)
 
 
+@pytest.mark.parametrize("order", [("watcher", "writer"), ("writer", "watcher")], ids="-".join)
+def test_the_player_accepts_either_order_of_two_connections(
+    node: Process, order: tuple[str, str]
+) -> None:
+    node.create("shop")
+    player = Player(node)
+    logins = [(name, "use-db shop tok") for name in ("watcher", "writer")]
+    for name, command in (*logins, ("watcher", "watch k")):
+        player.step({"conn": name, "by": "tcp", "send": command, "got": {name: ["ok \n"]}})
+    messages = {"watcher": ["changed k v\n", "changed-version k 0 v\n"], "writer": ["ok \n"]}
+    recorded = {name: messages[name] for name in order}
+    player.step({"conn": "writer", "by": "tcp", "send": "set k v", "got": recorded})
+    player.end()
+
+
 # -- pipelines and half-close ----------------------------------------------------------------------
 
 

@@ -79,7 +79,9 @@ class Player:
                 messages = connection.take()
                 if messages:
                     got.setdefault(name, []).extend(messages)
-        return any(self._transcript.same(got, one) for one in wanted)
+        # The script compares JSON texts, but any of the connections may receive its messages first.
+        by_connection = sorted(got.items())
+        return any(self._transcript.same(by_connection, sorted(one.items())) for one in wanted)
 
     def _connection(self, name: str, kind: str) -> Any:
         if name not in self._connections:
