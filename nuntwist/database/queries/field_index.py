@@ -295,7 +295,13 @@ class FieldIndex(SortedIndex):
     def _merge(self, runs: list[list[bytes]]) -> Iterator[int]:
         """Merge sorted runs into the index, about ``_RUN // 2`` entries per step. The boundaries
         between steps come from an evenly spaced sample of the runs."""
-        sample = sorted([item for run in runs for item in run[_SAMPLE::_SAMPLE]])
+        sample: list[bytes] = []
+        for number, run in enumerate(runs):
+            # Runs often have similar values at the same position. With a common offset, their
+            # samples would form clusters, and the steps between the clusters would be long.
+            offset = number % _SAMPLE
+            sample += run[offset::_SAMPLE]
+        sample.sort()
         each = _RUN // 2 // _SAMPLE
         starts = [0] * len(runs)
         for bound in sample[each::each]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -81,6 +82,29 @@ def test_indexes_are_right_after_writes_during_their_build(
     empty = field_index.empty_size(by_value._ranges, by_value._paths)
     assert by_value.size == empty + sum(field_index.EACH + len(item) for item in items)
     by_value._items._check()  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize("order", ["random", "ascending", "descending", "periodic"])
+def test_many_runs_are_merged_in_steps_of_similar_size(
+    order: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run_length = 128
+    for name, value in {"_STEP_KEYS": 64, "_RUN": run_length, "_SAMPLE": 8}.items():
+        monkeypatch.setattr(field_index, name, value)
+    numbers = list(range(100 * run_length))
+    values = {
+        "random": random.Random(1).sample(numbers, len(numbers)),
+        "ascending": numbers,
+        "descending": numbers[::-1],
+        "periodic": [number % run_length for number in numbers],
+    }[order]
+    database = StoredDatabase(1, b"d", b"none")
+    database.load([(b"%d" % values[key], 0, 1, 1, SET, 1, b"%05d" % key) for key in numbers])
+    list(database.key_index.build())
+    index = FieldIndex(database, b"", EVERYTHING, None, ((),))
+    sizes = [index.count(EVERYTHING) for _ in index.build()]
+    assert sizes[-1] == len(numbers)
+    assert max(after - before for before, after in pairwise(sizes)) <= 2 * run_length
 
 
 def test_a_built_index_equals_one_maintained_by_writes() -> None:
