@@ -29,6 +29,8 @@ from nuntwist.pipeline.state_machine import Feed
 
 AT_ONCE: Final = 50
 """How many keys are removed before other work may run, which takes 1 to 3 ms."""
+MAX_AT_ONCE: Final = 2_000
+"""The size to which such a step may grow to keep up with writers: twice the largest transaction."""
 SPARE: Final = 1_000
 """The heap is rebuilt when its outdated entries outnumber the valid ones by this many."""
 RETRY_SECONDS: Final = 1.0
@@ -53,6 +55,7 @@ class Expiry(NodePart):
     _timer: IDelayedCall | None = None
     _is_running: bool = False
     _has_stopped: bool = False
+    _lifetimes_written: int = 0
 
     def __post_init__(self) -> None:
         self._feed.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
@@ -78,7 +81,10 @@ class Expiry(NodePart):
         """Schedule the expiry of a key whose lifetime has changed."""
         key = entry[KEY].removeprefix(LIFETIME_PREFIX)
         lifetime = database.lifetimes.by_key.get(key)
-        if lifetime and lifetime.expires and self._journal.not_primary is None:
+        if lifetime is None:
+            return
+        self._lifetimes_written += 1
+        if lifetime.expires and self._journal.not_primary is None:
             heapq.heappush(self._heap, (lifetime.expires, database.number, key))
             if len(self._heap) % SPARE == 0 and len(self._heap) > 2 * self._count() + SPARE:
                 # Each renewal of a TTL leaves an outdated entry in the heap, so rebuild it.
@@ -149,7 +155,8 @@ class Expiry(NodePart):
         )
 
     def _steps(self, ending: Iterable[tuple[StoredDatabase, bytes]]) -> Iterator[None]:
-        for count, (database, key) in enumerate(ending, 1):
+        left_in_step = AT_ONCE
+        for database, key in ending:
             before = self._journal.index
             try:
                 self._end(database, key)
@@ -163,8 +170,14 @@ class Expiry(NodePart):
             except Exception as error:
                 self._journal.interrupted(error, since=before)
                 raise
-            if count % AT_ONCE == 0:
+            left_in_step -= 1
+            if left_in_step == 0:
+                written_before = self._lifetimes_written
                 yield None
+                # With steps of a fixed size, a bulk writer would add keys faster than they are
+                # removed, and expired keys would fill the memory.
+                written_meanwhile = self._lifetimes_written - written_before
+                left_in_step = min(AT_ONCE + written_meanwhile, MAX_AT_ONCE)
 
     def _end(self, database: StoredDatabase, key: bytes) -> None:
         lifetime = database.lifetimes.of(database.find(key))
