@@ -55,7 +55,7 @@ class Expiry(NodePart):
     _timer: IDelayedCall | None = None
     _is_running: bool = False
     _has_stopped: bool = False
-    _lifetimes_written: int = 0
+    _written_since_step: int = 0
 
     def __post_init__(self) -> None:
         self._feed.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
@@ -83,7 +83,7 @@ class Expiry(NodePart):
         lifetime = database.lifetimes.by_key.get(key)
         if lifetime is None:
             return
-        self._lifetimes_written += 1
+        self._written_since_step += 1
         if lifetime.expires and self._journal.not_primary is None:
             heapq.heappush(self._heap, (lifetime.expires, database.number, key))
             if len(self._heap) % SPARE == 0 and len(self._heap) > 2 * self._count() + SPARE:
@@ -172,12 +172,19 @@ class Expiry(NodePart):
                 raise
             left_in_step -= 1
             if left_in_step == 0:
-                written_before = self._lifetimes_written
+                self._written_since_step = 0
                 yield None
-                # With steps of a fixed size, a bulk writer would add keys faster than they are
-                # removed, and expired keys would fill the memory.
-                written_meanwhile = self._lifetimes_written - written_before
-                left_in_step = min(AT_ONCE + written_meanwhile, MAX_AT_ONCE)
+                left_in_step = self._begin_step()
+
+    def _begin_step(self) -> int:
+        """Return how many keys the next step may remove.
+
+        With steps of a fixed size, a bulk writer would add keys faster than they are removed. So
+        each key that has got a lifetime since the last step enlarges one step of one removal.
+        """
+        size = min(AT_ONCE + self._written_since_step, MAX_AT_ONCE)
+        self._written_since_step = 0
+        return size
 
     def _end(self, database: StoredDatabase, key: bytes) -> None:
         lifetime = database.lifetimes.of(database.find(key))
