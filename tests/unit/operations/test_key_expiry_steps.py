@@ -49,7 +49,7 @@ def test_a_write_enlarges_the_step_of_only_one_of_several_removals(
 ) -> None:
     node = MemoryNode()
     node.admin("create-db cache tok")
-    pages = [node.page("cache") for _ in range(3)]
+    pages = [node.page("cache", session=f"session-{number}") for number in range(3)]
     for owner, page in enumerate(pages):
         for number in range(3 * AT_ONCE):
             page.call("set", key=f"online/{owner}/{number}", value=1, ephemeral=True)
