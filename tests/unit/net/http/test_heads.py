@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import sys
 import tracemalloc
 from collections.abc import Callable
 from itertools import pairwise
@@ -48,6 +49,20 @@ def delay_logins(node: MemoryNode) -> None:
         send(node, WRONG_LOGIN % (b"", b"")).close()
 
 
+def traced_memory() -> int:
+    """Return the traced bytes, without garbage and without the interpreter's type cache.
+
+    Twisted builds the name of a method for each line of a chunked body. The cache keeps up to some
+    hundred copies of that name, depending on the addresses that they happen to get.
+    """
+    gc.collect()
+    if sys.version_info >= (3, 13):
+        sys._clear_internal_caches()
+    else:
+        sys._clear_type_cache()
+    return tracemalloc.get_traced_memory()[0]
+
+
 def memory_of_each(connect: Callable[[], Connection]) -> int:
     """Return the bytes that one more open connection takes.
 
@@ -59,8 +74,7 @@ def memory_of_each(connect: Callable[[], Connection]) -> int:
     try:
         for _ in range(5):
             clients.append(connect())
-            gc.collect()
-            sizes.append(tracemalloc.get_traced_memory()[0])
+            sizes.append(traced_memory())
     finally:
         tracemalloc.stop()
     assert not any(client.closed for client in clients)
