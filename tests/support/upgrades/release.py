@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.processes.harness import ROOT
 
-PREVIOUS_RELEASE = "d8ae964c459ac4c3061e29a9a5c45472800a87e6"
-"""The commit of release 2.2.0."""
+PREVIOUS_RELEASE = "3bc8ef143053f0e9545cbbdd1b93c9c36a0af050"
+"""The commit of release 2.3.0."""
 CROWD = "tests/integration/javascript/crowd.mjs"
 """A program that runs 200 JavaScript clients of the release in whose folder it is."""
 
