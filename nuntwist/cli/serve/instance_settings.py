@@ -46,8 +46,9 @@ def _refuse_single_node_data(directory: Path) -> None:
     if any(map(os.path.exists, paths)):
         raise CliError(
             printable(
-                f"NUN_OPLOG is set, but {directory} has the data of a single node. Start with an"
-                " empty directory, and move the data with nun-db backup-app and restore-app"
+                f"NUN_OPLOG is set, but {directory} has the data of a single node. Keep that"
+                " directory: run it without NUN_OPLOG, and move the data with nun-db backup-app and"
+                " restore-app. Give the instance another NUN_DBS_DIR"
                 " (docs/operations/instances.md)."
             )
         )

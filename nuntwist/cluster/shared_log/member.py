@@ -83,9 +83,10 @@ PAUSE_SECONDS: Final = 1.0
 or blocked."""
 TRANSITIONS: Final = 100
 OTHER_LOG: Final = (
-    "the log in the engine is not the one of this node ({}). See docs/operations/engine-runbooks.md"
-    " to keep this data; to discard it, stop the node, move its data directory away and start it"
-    " again"
+    "the log in the engine is not the one of this node ({}). This node may have the only copy of"
+    " its data, so keep its data directory, and back it up with nun-db backup-app or backup while"
+    " the node runs. Then check NUN_OPLOG and NUN_SET_NAME; docs/operations/engine-runbooks.md says"
+    " how to continue with either the data of this node or that of the engine"
 )
 _logger = Logger()
 
