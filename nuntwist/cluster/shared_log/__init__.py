@@ -29,6 +29,7 @@ Invariants:
 9. A node installs a checkpoint only while it serves no client.
 10. A node neither follows nor claims if the newest entry was written with another cluster secret.
 11. No node leads while a marker in the engine says that it has lost committed entries.
+12. A process sends no write to a primary until it has seen the log in its own engine grow.
 
 Read the modules in this order:
 
@@ -40,6 +41,7 @@ Read the modules in this order:
 - ``partitions``: chooses the primary when nodes reach the engine but not each other.
 - ``outages``: keeps clients connected while the engine cannot be reached.
 - ``losses``: keeps new nodes from serving a log that has lost entries.
+- ``copies``: keeps a node on a copy of the engine's data apart from the original.
 - ``secret``, ``engine_health`` and ``status``: keep foreign nodes out, and inform operators.
 - ``kinds``: opens the engine for a URL, with ``nats``, ``postgresql`` or a plugin.
 """

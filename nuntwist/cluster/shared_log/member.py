@@ -34,10 +34,12 @@ from nuntwist.base.log_entry import Epoch, stamp_milliseconds
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import PeerConnection, Peers, ReplicaSetOptions
+from nuntwist.cluster.read_index import ReadIndexReply
 from nuntwist.cluster.services import ReplicaParts, Services
 from nuntwist.cluster.shared_log.appender import Appender
 from nuntwist.cluster.shared_log.catch_up import FollowerCatchUp
 from nuntwist.cluster.shared_log.checkpoints import Checkpoints
+from nuntwist.cluster.shared_log.copies import PROBE, STALE, CopyCheck
 from nuntwist.cluster.shared_log.engine_health import WRITE_SECONDS, EngineHealth
 from nuntwist.cluster.shared_log.entries import (
     CALL_SECONDS,
@@ -97,10 +99,11 @@ class SharedLogMember:
     :param dial: is called with the addresses to which this node should stay connected.
     :param is_refused: returns whether the last handshake with an address ended in a refusal.
     :ivar peers: the connections. ``peers.me`` is a new id for each process, and ``peers.primary``
-        is set only while the primary is connected and reports that it leads.
+        is set only while the primary is connected, reports that it leads, and uses this engine.
     :ivar appender: None unless this node is the primary.
     :ivar engine_health: whether the engine is available and accepts writes.
     :ivar losses: whether the engine is known to have lost acknowledged writes.
+    :ivar copy_check: whether the engine is the one to which the primary appends.
     :ivar expelled: fires with a message for the operator if the replica set has another cluster
         secret.
     :ivar transitions: the last changes of role, for ``debug elections``.
@@ -143,6 +146,7 @@ class SharedLogMember:
         peers.handlers[Standing] = self._standing_received
         self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
         self.losses = Losses(engine.loss_marker, clock)
+        self.copy_check = CopyCheck(peers, follower)
         self._outage = OutageSessions(
             self.replica, self.standings, self.engine_health, self._accepts_writes, clock
         )
@@ -286,7 +290,7 @@ class SharedLogMember:
         return self._disk_trouble
 
     def log_obstacle(self) -> Obstacle | None:
-        return self.losses.obstacle() or self.engine_health.obstacle()
+        return self.losses.obstacle() or self.engine_health.obstacle() or self.copy_check.obstacle()
 
     def _accepts_writes(self) -> bool:
         return self.services.readiness.obstacle(stale=None) is None
@@ -338,7 +342,7 @@ class SharedLogMember:
 
     async def _step(self) -> None:
         appender = self.appender
-        self._polled_at = self._clock.seconds()
+        self._polled_at = began = self._clock.seconds()
         if appender is not None:
             if gap := self._heartbeats.gap(self._takeover.full_reach):
                 await deferLater(self._clock, gap)
@@ -348,6 +352,7 @@ class SharedLogMember:
         await self.follower.step()
         self._disk_trouble = None if self.follower.is_at_end else self._disk_trouble
         self._update()
+        self.copy_check.log_read(began)
         if self.follower.lacks is not None:
             if await self._catch_up.replace_state(self._is_primary_gone):
                 self.state_installed()
@@ -426,7 +431,7 @@ class SharedLogMember:
     def _may_lead(self) -> bool:
         is_able = self.follower.lacks is None and self.replica.journal.oplog.refusal is None
         is_barred = self.is_reader or self._is_stopping or self.losses.is_marked
-        return self.running and is_able and not is_barred
+        return self.running and is_able and not is_barred and not self.copy_check.is_stale
 
     def _is_own(self, claimant: Claimant) -> bool:
         """Whether the primary named in an entry of the shared log is this node, in this process or
@@ -451,10 +456,10 @@ class SharedLogMember:
             self._takeover.wait_again()
         # A primary that is silent but connected may only be busy. The connection closes when that
         # process dies, or after the silence timeout.
-        return self.peers.primary is None and self._takeover.is_primary_silent
+        return self._leader() is None and self._takeover.is_primary_silent
 
     def _is_due_to_claim(self) -> bool:
-        is_able = self._may_lead and self.follower.is_at_end
+        is_able = self._may_lead and self.follower.is_at_end and not self.copy_check.awaits_commit
         if not is_able or self._clock.seconds() < self._not_before:
             return False
         return self._is_primary_gone() or self._takeover.is_primary_in_minority(len(self._heard()))
@@ -561,13 +566,14 @@ class SharedLogMember:
 
     def _heard(self) -> set[str]:
         """Return the addresses of the other nodes from which data has arrived recently. The workers
-        of a node share its address, so they count as one node."""
+        of a node share its address, so they count as one node. A peer that has sent no status does
+        not count, because it may run on a copy of the engine."""
         since = self._clock.seconds() - SILENT_TIMEOUTS * self._election_timeout
-        connections = self.peers.connections.values()
+        connections = self.peers.connections.items()
         received = {
             node_address(connection.peer.address)
-            for connection in connections
-            if connection.peer and connection.heard >= since
+            for node, connection in connections
+            if connection.peer and connection.heard >= since and node in self.standings
         }
         return received - {node_address(self._me.address)}
 
@@ -589,9 +595,10 @@ class SharedLogMember:
         if self.follower.known != self._heard_number:
             self._heard_number = self.follower.known
             self._takeover.entry_appeared()
-        is_reachable = peers.primary is not None and peers.connections.is_responsive(peers.primary)
-        if peers.primary is not None and is_reachable:
-            self._takeover.heard_over_connection(peers.connections[peers.primary].heard)
+        leader = self._leader()
+        is_reachable = leader is not None and peers.connections.is_responsive(leader)
+        if leader is not None and is_reachable:
+            self._takeover.heard_over_connection(peers.connections[leader].heard)
         if newest is not None and newest.claimant != self._me:
             self._takeover.observe(newest.epoch, newest.reach, is_reachable)
             if self._has_claimed or not self._is_own(newest.claimant):
@@ -602,11 +609,18 @@ class SharedLogMember:
         if not self.running:
             return
         newest = self.follower.newest
+        self.copy_check.update(self._leader())
         self._update_primary()
         if self.losses.is_marked:
+            # The operator decides about the missing commits, and may give them up.
+            self.copy_check.forget_report()
             self._end_epoch(LOST)
             self.peers.set_in_sync_with(None)
             self._outage.send_away(LOST)
+            self.services.staleness.cut_off()
+        elif self.copy_check.is_stale:
+            self._observe_primary()
+            self._outage.send_away(STALE.reason)
             self.services.staleness.cut_off()
         elif self.appender is None:
             self._observe_primary()
@@ -637,6 +651,15 @@ class SharedLogMember:
                 address=in_short(claimant.address),
             )
 
+    def _leader(self) -> int | None:
+        """Return the peer that the newest entry names, if it reports that it leads that epoch."""
+        newest = self.follower.newest
+        if newest is None:
+            return None
+        standing = self.standings.get(newest.claimant.process)
+        leads = standing is not None and standing.epoch_number == newest.epoch
+        return newest.claimant.process if leads else None
+
     def _update_primary(self) -> None:
         peers = self.peers
         newest = self.follower.newest
@@ -644,11 +667,8 @@ class SharedLogMember:
         primary = None
         if self.appender is not None:
             primary = peers.me
-        elif newest is not None:
-            standing = self.standings.get(newest.claimant.process)
-            primary = (
-                newest.claimant.process if standing and standing.epoch_number == number else None
-            )
+        elif self.copy_check.may_follow:
+            primary = self._leader()
         if (number, primary) == (peers.number, peers.primary):
             return
         peers.set_in_sync_with(None)
@@ -665,16 +685,21 @@ class SharedLogMember:
     # -- connections ---------------------------------------------------------------------------
 
     def _send_standing(self, force: bool = False) -> None:
-        self.standings.send(self.own_epoch() or 0, self._may_lead, self._resigned, force)
+        if self.copy_check.is_verified:
+            epoch = self.own_epoch() or 0
+            set_id = self.identity.hard_state.shared
+            self.standings.send(epoch, self._may_lead, self._resigned, set_id, force)
 
     def _standing_received(self, node: int, standing: Standing) -> None:
         self.standings.record(node, standing)
+        self.copy_check.standing_received(node, standing)
         if not standing.is_reader:
             self._heartbeats.note_candidate(self.peers.address_of(node))
 
     def connected(self, connection: PeerConnection) -> None:
         """A connection to another node is established."""
-        if self.peers.connections.add(connection, self.disconnected):
+        is_kept = self.peers.connections.add(connection, self.disconnected)
+        if is_kept and self.copy_check.is_verified:
             connection.send(self.standings.own)
 
     def disconnected(self, connection: PeerConnection) -> None:
@@ -695,6 +720,9 @@ class SharedLogMember:
         node = self.peers.connections.node_of(connection)
         handler = self.peers.handlers.get(type(message))
         if node is None or handler is None or not self.running:
+            return
+        if isinstance(message, ReadIndexReply) and message.question == PROBE:
+            self.copy_check.probe_answered(message)
             return
         handler(node, message)
         if isinstance(message, Standing):

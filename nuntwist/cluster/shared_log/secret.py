@@ -24,11 +24,17 @@ from nuntwist.errors import StartError
 VERIFIER_BYTES: Final = 8
 """The length in bytes of a verifier, the hash of the cluster secret in each entry of the shared
 log. It is short because every entry carries one."""
+COPY_ADVICE: Final = (
+    "To make a copy that can run, use nun-db backup-app on the original, and restore-app under a"
+    " new NUN_SET_NAME; without an application, use backup and restore (docs/operations/staging.md)"
+)
 OTHER_SECRET: Final = (
     "The replica set in the engine has another secret than this node, which therefore stops. If the"
-    " node belongs to another installation, give it its own NUN_OPLOG or NUN_SET_NAME. Otherwise"
-    " give it the NUN_CLUSTER_SECRET of the replica set, or the same NUN_USER and NUN_PWD where"
-    " that is not set; docs/operations/engine-runbooks.md says how to change the secret."
+    " engine's data was copied from another installation, do not use the secret of that one."
+    f" {COPY_ADVICE}. A new installation needs its own NUN_OPLOG or NUN_SET_NAME. Only if the node"
+    " belongs to this replica set, give it the same NUN_CLUSTER_SECRET, or the same NUN_USER and"
+    " NUN_PWD where that is not set; docs/operations/engine-runbooks.md says how to change the"
+    " secret."
 )
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.commit.journal import Journal
@@ -18,6 +20,8 @@ class Standing(PeerMessage):
         over without waiting for a timeout.
     :ivar rule_settings: the names of the settings in access rules that the sender supports and that
         release 1.1.0 did not have.
+    :ivar in_sync_set: the id of the sender's replica set if the sender is its primary or is in sync
+        with that primary; otherwise 0. Release 2.3.0 did not send this field.
     """
 
     index: int
@@ -26,6 +30,7 @@ class Standing(PeerMessage):
     resigned: int
     plugins: tuple[str, ...]
     rule_settings: tuple[str, ...] = ()
+    in_sync_set: int = 0
 
 
 class Standings(dict[int, Standing]):
@@ -50,7 +55,7 @@ class Standings(dict[int, Standing]):
             rule_settings=peers.options.rule_settings,
         )
         self.lags: dict[int, int] = {}
-        self._sent_at = peers.clock.seconds()
+        self._sent_at = -math.inf
 
     @property
     def has_successor(self) -> bool:
@@ -74,7 +79,7 @@ class Standings(dict[int, Standing]):
         self._peers.rule_settings.pop(node, None)
         return self.pop(node, None)
 
-    def send(self, epoch: int, may_lead: bool, resigned: int, force: bool) -> None:
+    def send(self, epoch: int, may_lead: bool, resigned: int, set_id: int, force: bool) -> None:
         """Send this node's status to all peers if it has changed or an election timeout has passed.
 
         :param force: whether to send it in any case.
@@ -93,6 +98,7 @@ class Standings(dict[int, Standing]):
                 resigned=resigned,
                 plugins=own.plugins,
                 rule_settings=own.rule_settings,
+                in_sync_set=0 if peers.in_sync_with is None else set_id,
             )
             self._sent_at = now
             peers.send_to_all(self.own)

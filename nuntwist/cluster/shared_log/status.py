@@ -33,7 +33,9 @@ class SharedLogStatus(SetStatus):
         set_id = self.member.identity.hard_state.shared
         role = _role(member.is_reader, is_following=member.peers.primary is not None)
         mine = self._own_view("Primary" if self._is_primary() else role, not member.is_reader)
-        others = [self._other(*item) for item in member.standings.items()]
+        # The peers of a node on a copy of the engine belong to the original.
+        standings = member.standings.items() if member.copy_check.may_follow else ()
+        others = [self._other(*item) for item in standings]
         trouble = member.trouble() or self._engine_trouble()
         return self._view(set_id, bool(set_id), trouble, [mine, *others])
 
@@ -41,7 +43,10 @@ class SharedLogStatus(SetStatus):
         return self.member.appender is not None
 
     def _engine_trouble(self) -> str | None:
-        obstacle = self.member.losses.obstacle() or self.member.engine_health.away
+        member = self.member
+        obstacle = (
+            member.losses.obstacle() or member.engine_health.away or member.copy_check.obstacle()
+        )
         return None if obstacle is None else str(obstacle)
 
     def _other(self, node: int, standing: Standing) -> ReplicaView:

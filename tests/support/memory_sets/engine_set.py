@@ -55,6 +55,14 @@ class EngineSet(QuietSet):
         if self._replay is not None:
             node.limits = replace(node.limits, replay=self._replay)
 
+    def start_unaware(self, place: int) -> None:
+        """Start a node, and let it become primary before another node can report any commit."""
+        ways = {(other, place) for other in self.places if other != place} - self.network.cut
+        self.network.cut |= ways
+        self.start(place)
+        self.until(lambda: place in self.primaries())
+        self.network.restore_ways(ways)
+
     @property
     def entries(self) -> StoredLog:
         """The replica set's log, as stored in the engine."""

@@ -91,8 +91,7 @@ def test_a_new_worker_accepts_no_clients_after_the_engine_has_lost_entries(
         nodes.engine.cut.add(MAIN)
         nodes.network.cut |= {(MAIN, OTHER), (OTHER, MAIN)}
     nodes.entries.forget(nodes.entries.last if is_emptied else 2)
-    nodes.start(OTHER)
-    nodes.until(lambda: OTHER in nodes.primaries())
+    nodes.start_unaware(OTHER)
     nodes.ask(OTHER, "create-db d t")
     write(nodes, OTHER, writes, "other")
     events = start_worker(nodes)
@@ -105,8 +104,8 @@ def test_a_new_worker_does_not_serve_the_older_state_of_a_rolled_back_engine() -
     nodes = on_engine()
     nodes.entries.forget(2)
     events = start_worker(nodes)
-    nodes.until(lambda: nodes.nodes[WORKER].node.replica_set.not_serving() is None)
     nodes.run(20.0)
+    assert nodes.nodes[WORKER].shared.copy_check.is_stale
     assert events == []
 
 
@@ -123,8 +122,7 @@ def test_a_worker_exits_when_its_log_diverges_from_that_of_its_main_process() ->
     nodes.engine.cut.add(WORKER)
     write(nodes, MAIN, 1, "lost")
     nodes.entries.forget(1)
-    nodes.start(OTHER)
-    nodes.until(lambda: OTHER in nodes.primaries())
+    nodes.start_unaware(OTHER)
     nodes.engine.cut.clear()
     nodes.until(lambda: "ended" in events, 5.0)
 

@@ -53,7 +53,7 @@ def start_first_on_shortened_log(nodes: EngineSet) -> None:
     nodes.engine.cut |= {1, 2}
     nodes.replace(3)
     nodes.entries.forget(1)
-    nodes.start(3)
+    nodes.start_unaware(3)
     nodes.until(lambda: nodes.primaries() == [3])
 
 
