@@ -79,6 +79,12 @@ class Admin:
             responses = [await db.command(command) for command in commands]
         return "\n".join(responses[-1]).partition(" ")[2]
 
+    async def _report(self, command: str) -> str:
+        """Like :meth:`_run`, for a command that changes nothing. It is sent again if the node ends
+        the session, as it does when it joins a replica set or loses its primary."""
+        response = await self._call("$admin", "command", RequestKind.READ, text=command)
+        return "\n".join(response.messages).partition(" ")[2]
+
     async def _call(self, database: str, method: str, kind: RequestKind, **params: object) -> Body:
         """Open a connection to a database, send one JSON-RPC request, and return the result."""
         driver = self._new_driver(replace(self._settings, database=database))
@@ -109,7 +115,7 @@ class Admin:
     async def databases(self) -> dict[str, dict[str, Any]]:
         """Return the databases by name, each with its ``keys``, ``bytes``, ``connections`` and the
         other fields of ``debug list-dbs json``. ``keys`` counts the keys that ``*`` matches."""
-        listed = json.decode(await self._run("$admin", "debug list-dbs json"))
+        listed = json.decode(await self._report("debug list-dbs json"))
         reports = (await self._call("$admin", "databases", RequestKind.READ)).databases
         counts = {report["name"]: report["keys"] for report in reports}
         return {
@@ -121,7 +127,7 @@ class Admin:
     async def status(self) -> dict[str, Any]:
         """Return the status of the node and its replica set, as reported by the command
         ``cluster-state json``."""
-        text = await self._run("$admin", "cluster-state json")
+        text = await self._report("cluster-state json")
         return json.decode(text, type=dict[str, Any])
 
     async def create_user(
@@ -297,7 +303,7 @@ class Admin:
 
         :raise NotFound: if there is no such database.
         """
-        text = await self._run("$admin", _command("link-state", database))
+        text = await self._report(_command("link-state", database))
         return json.decode(text, type=dict[str, Any])
 
     async def conflicts(
@@ -316,7 +322,7 @@ class Admin:
         """
         # Append ``after`` unchecked: it is a key, which may contain a space or a semicolon.
         command = _command("conflicts", database) + (f" {after}" if after else "")
-        response = json.decode(await self._run("$admin", command), type=_Conflicts)
+        response = json.decode(await self._report(command), type=_Conflicts)
         for conflict in response.conflicts:
             for sibling in (conflict.winner, *conflict.losers):
                 sibling.value = decode(conflict.key, sibling.value, type)
