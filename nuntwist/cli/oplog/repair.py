@@ -115,8 +115,9 @@ def _held(files: Files, reports: Sequence[SnapshotReport]) -> Held:
 def _repair(files: Files, yes: bool, names: Sequence[str] = ()) -> int:
     if state_file.NAME in files.names():
         return complain(
-            "This node was stopped in a full sync; nothing was changed. If it does not start, move"
-            " the data directory away: it then copies all data from its primary."
+            "This node was stopped in a full sync; nothing was changed. If it does not start, and"
+            " its replica set has a primary, move the data directory away: the node then copies all"
+            " data from there."
         )
     reports = list(snapshot_reports(files))
     if names and not reports:
@@ -194,7 +195,8 @@ def _consequences(todo: RepairPlan, alone: bool, in_set: bool) -> Iterator[str]:
     if alone and todo.first != 1:
         yield (
             f"The log begins with entry {todo.first}, and there are no snapshots beside it:"
-            " where there are none in S3 either, restore the whole data directory from a backup."
+            " if the storage in NUN_STORAGE_STRATEGY has none either, restore the whole data"
+            " directory from a backup."
         )
     if in_set:
         yield (

@@ -194,6 +194,6 @@ def _opened(files: Files) -> Iterator[tuple[SyncBegin, BinaryIO]]:
         raise StartError(f"The last full sync cannot be completed: {error.strerror}.") from None
     except CorruptData as error:
         raise StartError(
-            f"{error}; move the data directory away and start again: this node gets everything"
-            " from its primary."
+            f"{error}; if the replica set has a primary, move the data directory away and start"
+            " again: this node gets everything from there. Otherwise keep the directory."
         ) from None

@@ -83,8 +83,7 @@ class LogIntegrity:
         self._logger.error(
             "the log of this node ends at {last}, but the node had acknowledged all entries up to"
             " {had}: its data directory was probably restored from an old backup. The node does not"
-            " vote or count for a majority until its primary has sent it these entries again. To"
-            " restore a member of a replica set, start it with an empty data directory",
+            " vote or count for a majority until its primary has sent it these entries again",
             last=last.index,
             had=position.index,
         )

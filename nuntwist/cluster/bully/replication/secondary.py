@@ -162,8 +162,9 @@ class Secondary:
             self.trouble = str(error)
             self._pause(_NEVER)
             _logger.critical(
-                "this node has stopped following its primary, and keeps its data. To discard that, "
-                "stop it, move its data directory away and start it again: {why}",
+                "this node has stopped following its primary, and keeps its data, which may have"
+                " writes that the primary lacks. Save them with nun-db backup on this node. Only"
+                " then stop it, move its data directory away and start it again: {why}",
                 why=self.trouble,
             )
         self.integrity.mark_truncated()
