@@ -110,6 +110,18 @@ NOT_CAUGHT_UP: Final = Error(
     b"unavailable: this node has not caught up with its replica set",
     retry=True,
 )
+MAJORITY_RUNBOOK: Final = '"Permanent loss of a majority" in docs/operations/replication.md'
+NO_MAJORITY: Final = Error(
+    ErrorKind.UNAVAILABLE,
+    b"unavailable: a majority of the replica set is missing: start those nodes, or see "
+    + MAJORITY_RUNBOOK.encode(),
+    retry=True,
+)
+ISOLATED_COPY: Final = Error(
+    ErrorKind.UNAVAILABLE,
+    b"unavailable: the data directory of this node was copied or moved: see nun-db status",
+    retry=True,
+)
 UNCOMMITTED: Final = Error(
     ErrorKind.UNAVAILABLE,
     b"unavailable: the result depends on a write that no majority has confirmed",

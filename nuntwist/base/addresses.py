@@ -104,6 +104,11 @@ def worker_address(node: str, number: int) -> str:
     return f"{in_short(node)}/worker-{number}"
 
 
+def is_worker_address(address: str) -> bool:
+    """Whether an address is the name of a worker process."""
+    return node_address(address) != in_short(address)
+
+
 def node_address(address: str) -> str:
     """Return the short form of a node's address. ``address`` is the node's own address, or the name
     of one of its worker processes."""

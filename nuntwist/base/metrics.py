@@ -79,6 +79,7 @@ class Counters:
 
     connections: int = 0  # Currently open.
     accounts_failing: bool = False  # Whether the node runs an accounts server that is not ready.
+    prefix_taken: bool = False  # Whether its S3 prefix holds the snapshots of another node.
 
     # Connections that the node has closed; ``reason`` is the label of the metric.
     watchers_closed: int = _event("connections_closed", reason="slow_reader")

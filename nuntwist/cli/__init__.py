@@ -20,6 +20,7 @@ used, because importing the server code is slow. Read this module first, then th
   to a node, and ``archive_files`` opens the file or S3 object.
 - ``files/`` manages the files that belong to keys.
 - ``oplog/`` reads and repairs the operation log in a data directory.
+- ``declare`` tells a node whether its data directory is a copy, or was moved.
 - ``accept_loss`` lets a replica set continue after PostgreSQL has lost writes.
 - ``offline_restore`` runs a private node for a restore into a stopped one.
 
@@ -93,6 +94,7 @@ _BY_TASK: Final = {
         "backup-app": ("app.backup:backup_app", "Copy the keys, files and accounts of serve"),
         "restore-app": ("app.backup:restore_app", "Restore the keys, files and accounts of serve"),
         "restore-server": ("domain.restore:restore_server", "Rebuild a server from its backups"),
+        "declare": ("declare:declare", "Say whether a data directory was moved or copied"),
         "accept-loss": ("accept_loss:accept_loss", "Give up the writes that PostgreSQL has lost"),
         "export": ("export:export", "Write a database as JSON Lines"),
         "import": ("import_data:import_data", "Import JSON Lines, Firebase or another server"),

@@ -278,6 +278,8 @@ def status(node: RemoteNode, as_json: bool) -> int:
             ("NODE", "ROLE", "INDEX", "LAG", "CONNECTIONS", "LOG ON DISK", "PROBLEM"),
             [_cells(row) for row in rows],
         )
+    for time in sorted({state["restored_from"] for state in states if state.get("restored_from")}):
+        remark(printable(f"The data was last restored from the snapshots of {time}."))
     for error in errors:
         remark(error)
     if not any(state["primary"] for state in states):
@@ -337,16 +339,17 @@ def _member(reported: dict[str, Any], own: tuple[dict[str, Any], State] | None) 
     # Only a primary tracks the log indexes of other nodes; a secondary knows only what they
     # reported in the last election.
     index = replica["index"] if own or lag is not None else None
-    is_settled = reported["member"] or replica["role"] == "Reader"
+    belongs = reported["member"] or replica["role"] == "Reader"
     trouble = state.get("stopped") or state.get("obstacle") or state.get("not_serving")
     problems = [
         not reported["connected"] and ("cut off from the others" if own else "not connected"),
-        is_reached and not is_settled and "does not count as a member",
+        is_reached and not belongs and "does not count as a member",
         reported["differs"] and "its data differs from that of the primary",
         state.get("log_failing") and "its disk is full or broken",
         trouble,
         state.get("accounts_failing") and "its accounts server does not respond",
         state.get("memory_warning"),
+        *state.get("warnings", ()),
     ]
     return {
         "node": replica["address"],

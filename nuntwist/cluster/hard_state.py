@@ -7,13 +7,13 @@ before it is used or sent, and never decreases.
 The file also records its own creation time. A copy of the file is created later, so the node
 detects at startup that its data directory was copied or restored from a backup. The log in such a
 directory may lack entries that the node has acknowledged. A block-level snapshot of the disk
-preserves the creation time and is not detected.
+preserves the creation time and is not detected. :mod:`nuntwist.server.copies` acts on the finding.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from zlib import crc32
 
 from msgspec import MsgspecError, Raw, Struct, field, json, structs
@@ -25,6 +25,41 @@ from nuntwist.storage.data_directory import NEW, Files, write_durably
 FILE_NAME = "node.json"
 _WHOLE_LOG = (1 << 63) - 1
 """The value of ``copied_until`` from the detection of a copy until the log has been read."""
+UNSETTLED = (
+    "the data directory was copied or moved, so this node uses no S3 prefix and no links, and at a"
+    " new address contacts no member. If the original is gone for good, run nun-db declare moved;"
+    " otherwise run nun-db declare copy (docs/operations/staging.md)"
+)
+
+
+class Ties(Struct, frozen=True):
+    """What connects data directories to the world. 0 and the empty text stand for none.
+
+    :ivar set_ids: the ids of their replica sets.
+    :ivar prefixes: the URIs of their snapshots in S3.
+    :ivar site_ids: the ids under which their databases are linked with other sites.
+    """
+
+    set_ids: frozenset[int] = frozenset()
+    prefixes: frozenset[str] = frozenset()
+    site_ids: frozenset[str] = frozenset()
+
+
+class RestoredData(Struct, frozen=True, array_like=True):
+    """Describes the snapshots from which a node has started
+    (:mod:`nuntwist.cluster.bully.membership.restoration`).
+
+    :ivar index: their log index.
+    :ivar time: when they were taken, in milliseconds since 1970.
+    :ivar set_id: the id of their replica set; 0 if they are those of a standalone node.
+    :ivar members: the number of members that it had.
+    """
+
+    epoch_number: int
+    index: int
+    time: int
+    set_id: int
+    members: int
 
 
 class HardState(Struct, frozen=True):
@@ -46,6 +81,14 @@ class HardState(Struct, frozen=True):
     :ivar reader: whether the directory belongs to a non-voting secondary of a Bully replica set.
     :ivar copied_until: the log index up to which the data came from a copy or from snapshots
         (:mod:`nuntwist.files.ownership`).
+    :ivar unsettled: whether the directory was copied, and it is unknown if its original still
+        exists.
+    :ivar original: if the directory is a declared copy, the ties that it must never use.
+    :ivar prefix: the URI of the S3 prefix to which the node last uploaded snapshots, or was to.
+    :ivar restored_from: the snapshots from which this node or its replica set was last restored.
+    :ivar refused: the ids of the replica sets that this node does not join unless it is invited,
+        because that would replace its snapshots with worse data.
+    :ivar storage: the name of the storage to which the node last wrote snapshots.
     """
 
     formed: int = 0
@@ -58,6 +101,12 @@ class HardState(Struct, frozen=True):
     shared: int = 0
     reader: bool = False
     copied_until: int = 0
+    unsettled: bool = False
+    original: Ties = Ties()
+    prefix: str = ""
+    restored_from: RestoredData | None = None
+    refused: frozenset[int] = frozenset()
+    storage: str = ""
 
 
 class _Stored(Struct):
@@ -91,6 +140,7 @@ class NodeIdentity:
     :ivar node_id: 64 random bits.
     :ivar epoch: the highest epoch in which the node has voted.
     :ivar copied: whether the data directory is a copy of the one that the node last used.
+    :ivar listeners: are called when a change of the hard state is on disk.
     """
 
     def __init__(self, files: Files, rng: random.Random) -> None:
@@ -99,6 +149,7 @@ class NodeIdentity:
         self.epoch = NO_EPOCH
         self.hard_state = HardState()
         self.copied = False
+        self.listeners: list[Callable[[], None]] = []
         try:
             if FILE_NAME in files.names():
                 self._read()
@@ -113,8 +164,7 @@ class NodeIdentity:
             raise StartError(
                 f"The file {FILE_NAME} of the data directory is damaged. Move this file to another"
                 " place and start again: the node keeps its data and gets a new id. A member of a"
-                " replica set must start with an empty data directory instead: it then copies all"
-                " data from the other members."
+                " replica set then needs NUN_REPLICATE_ADDR, through which it joins again."
             ) from None
 
     def new_id(self) -> int:
@@ -130,7 +180,7 @@ class NodeIdentity:
         if epoch > self.epoch:
             self._change(epoch, self._changed(reached=reached) if reached else self.hard_state)
 
-    def save(self, **changes: int | bool | str) -> None:
+    def save(self, **changes: object) -> None:
         """Change fields of the hard state, and write them durably to disk.
 
         :raise OSError: if the file could not be written.
@@ -139,7 +189,29 @@ class NodeIdentity:
         if changed != self.hard_state:
             self._change(self.epoch, changed)
 
-    def _changed(self, **changes: int | bool | str) -> HardState:
+    def become_copy(self, original: Ties, last_index: int) -> None:
+        """Give the node a new id, and forget its replica set, in one durable write.
+
+        :param last_index: the last log index of the copied data.
+        :raise OSError: if the file could not be written. Nothing has changed then.
+        """
+        changed = self._changed(
+            formed=0,
+            left=0,
+            incomplete=False,
+            unsettled=False,
+            original=original,
+            copied_until=last_index,
+        )
+        former_id = self.node_id
+        self.node_id = self.new_id()
+        try:
+            self._change(self.epoch, changed)
+        except OSError:
+            self.node_id = former_id
+            raise
+
+    def _changed(self, **changes: object) -> HardState:
         changed: HardState = structs.replace(self.hard_state, **changes)
         return changed
 
@@ -152,6 +224,8 @@ class NodeIdentity:
         except OSError:
             self.epoch, self.hard_state = before
             raise
+        for listener in self.listeners:
+            listener()
 
     def record_role(self, is_reader: bool) -> None:
         """Record whether the node is a reader or a voting member. The role can never change.
@@ -162,15 +236,16 @@ class NodeIdentity:
         """
         if self.hard_state.reader and not is_reader:
             raise StartError(
-                "This data directory belongs to a reader: set NUN_ROLE=reader, or start the node"
-                " with an empty data directory."
+                "This data directory belongs to a reader: set NUN_ROLE=reader. To make the node a"
+                " member, check that its replica set has a primary, and start it with an empty data"
+                " directory. If no member is left, run nun-db backup on the reader."
             )
         is_used = self.epoch != NO_EPOCH or self.hard_state.formed
         if is_reader and is_used and not self.hard_state.reader:
             raise StartError(
                 "NUN_ROLE is reader, but this data directory belongs to a member of a replica set"
-                " or to a standalone node: start the reader with an empty data directory, and"
-                " remove a former member from its replica set with the command leave."
+                " or to a standalone node: keep it, start the reader with an empty data directory,"
+                " and remove a former member from its replica set with the command leave."
             )
         self.save(reader=is_reader)
 
@@ -217,7 +292,9 @@ class NodeIdentity:
         created = self._files.born(FILE_NAME)
         self.copied = bool(created and saved.made and created != saved.made)
         if self.copied:
-            self.hard_state = self._changed(copied_until=_WHOLE_LOG)
+            # A reader and a node on an engine only cache the data of their replica set.
+            is_cache = bool(state.reader or state.shared)
+            self.hard_state = self._changed(copied_until=_WHOLE_LOG, unsettled=not is_cache)
         if self.copied and self.hard_state.formed:
             self.hard_state = self._changed(incomplete=True)
 

@@ -22,6 +22,7 @@ from nuntwist.base.log_entry import (
     INDEX,
     KEY,
     NO_EPOCH,
+    REMOVE,
     SET,
     STAMP,
     VALUE,
@@ -189,8 +190,8 @@ class Replica:
         """Whether there is a database other than ``$admin``."""
         return len(self.catalogue.by_name) > 1
 
-    def configure(self, members: bytes) -> int:
-        """Log a new list of members.
+    def configure(self, members: bytes | None) -> int:
+        """Log a new list of members; None removes the list.
 
         :return: the log index of the new entry.
         """
@@ -201,7 +202,10 @@ class Replica:
         # Log the change even while writes of clients are refused, because a change of membership
         # may remove the cause of the refusal.
         self.journal.refusal = None
-        index = self.state.change(admin, SET, MEMBERS_KEY, members, version)[INDEX]
+        if members is None:
+            index = self.state.change(admin, REMOVE, MEMBERS_KEY)[INDEX]
+        else:
+            index = self.state.change(admin, SET, MEMBERS_KEY, members, version)[INDEX]
         self.batches.commit()
         return index
 

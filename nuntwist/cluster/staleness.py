@@ -21,6 +21,7 @@ from nuntwist.base.clock import cancel_timer
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.replica import Replica
 from nuntwist.commit.journal import Staleness
+from nuntwist.errors import Error
 
 CUT_OFF_TIMEOUTS: Final = 3.0
 """The number of election timeouts for which a node without a primary still treats its data as up to
@@ -56,6 +57,10 @@ class StalenessTracker:
         if self._journal.staleness is Staleness.CUT_OFF:
             _logger.info("this node has caught up with its replica set, and accepts watches again")
         self._journal.staleness = Staleness.CURRENT
+
+    def explain(self, error: Error) -> None:
+        """Set the error that tells clients why the data is not current."""
+        self._journal.stale_error = error
 
     def primary_lost(self) -> None:
         """Start a timer that marks the node as cut off unless it catches up in time."""

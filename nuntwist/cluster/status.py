@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.readiness import Readiness
@@ -59,6 +60,9 @@ class SetStatus(ABC):
             epoch=self.replica.last.epoch.number,
             plugins=self._peers.options.plugins,
         )
+
+    def warnings(self) -> Sequence[str]:
+        return ()
 
     def not_serving(self) -> str | None:
         if self._peers.failed is not None:

@@ -38,6 +38,7 @@ from nuntwist.base.log_entry import (
 from nuntwist.commit.replica_set import ReplicatedLog
 from nuntwist.database.database import TOMBSTONE_VERSION, StoredDatabase
 from nuntwist.errors import (
+    NOT_CAUGHT_UP,
     CommandError,
     Error,
     NodeError,
@@ -79,6 +80,7 @@ class Journal:
     :ivar congestion: why the replicated log temporarily accepts no entries; None if it does.
     :ivar refusal: the error with which writes are refused; None while they are accepted.
     :ivar staleness: how up to date this node's data is; the replica set updates it.
+    :ivar stale_error: the error for the requests that are refused because of that staleness.
     :ivar is_paused: whether the sessions that can pause are waiting for the engine; see
         :mod:`nuntwist.cluster.shared_log.outages`.
     :ivar reset_listeners: are called by :meth:`reset`.
@@ -105,6 +107,7 @@ class Journal:
         self.congestion: str | None = None
         self.refusal: Error | None = None
         self.staleness = Staleness.CURRENT
+        self.stale_error = NOT_CAUGHT_UP
         self.is_paused = False
         self.reset_listeners: list[Callable[[], None]] = []
         self._tombstones: list[tuple[StoredDatabase, LogEntry]] = []

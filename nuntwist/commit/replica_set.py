@@ -128,6 +128,9 @@ class ReplicaSet(Protocol):
     def view(self) -> SetView:
         """The current status."""
 
+    def warnings(self) -> Sequence[str]:
+        """What needs an operator, each with advice."""
+
     def not_serving(self) -> str | None:
         """Why this node's data is not being kept up to date, for admins; None if it is."""
 

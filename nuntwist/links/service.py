@@ -101,6 +101,17 @@ class Links(NodePart):
     _busy: set[StoredDatabase] = field(default_factory=set)
     _timer: IDelayedCall | None = None
     _has_stopped: bool = False
+    _suspended: str | None = None
+    _original_sites: frozenset[str] = frozenset()
+
+    def restrict(self, suspended: str | None, original_sites: frozenset[str]) -> None:
+        """Keep a copied node from using the links of its original, from the next review on.
+
+        :param suspended: why no link may connect; None if links may.
+        :param original_sites: the databases with these site ids are unlinked.
+        """
+        self._suspended = suspended and f"links are suspended: {suspended}"
+        self._original_sites = original_sites
 
     def become_primary(self) -> None:
         """Start the links. Call this when the node becomes primary, before it logs anything."""
@@ -142,6 +153,9 @@ class Links(NodePart):
 
     def _serve(self, database: StoredDatabase) -> None:
         site = self.parts.sites.of(database)
+        if site is not None and site.links.site in self._original_sites:
+            self._unlink(site)
+            site = None
         if site is None:
             self._work(database, self._remove_link_state(database))
             return
@@ -153,7 +167,7 @@ class Links(NodePart):
             if links.dials.get(name) != dialer.stored:
                 linked.dialers.pop(name).stop()
         for name, stored in links.dials.items():
-            if name not in linked.dialers:
+            if name not in linked.dialers and not self._suspended:
                 user, _, sealed = stored.partition(b" ")
                 status = self._status(database, name, user.decode())
                 token = self.unseal(sealed)
@@ -167,7 +181,8 @@ class Links(NodePart):
                 )
         for name in sorted(links.peers.keys() - linked.callers.keys()):
             linked.callers[name] = self._status(database, name, site.peer(name).user)
-        self._store_lags(linked)
+        if not self._suspended:
+            self._store_lags(linked)
         now = self.parts.scheduler.seconds()
         for status in (*linked.callers.values(), *linked.outgoing):
             status.interrupted.review(now, status.is_connected)
@@ -280,6 +295,8 @@ class Links(NodePart):
             raise CommandError(self.parts.journal.refusal)
         if self._has_stopped:
             raise CommandError(STOPPING.encode(), ErrorKind.UNAVAILABLE)
+        if self._suspended:
+            raise CommandError(self._suspended.encode(), ErrorKind.UNAVAILABLE)
         if (site := sites.of(database)) is not None:
             return site, SiteHello(
                 site.links.site, site.links.lineage_id, site.links.is_open, limit
@@ -312,9 +329,12 @@ class Links(NodePart):
 
         :raise CommandError: if the node refuses writes.
         """
+        self._unlink(site)
+        self.review()
+
+    def _unlink(self, site: Site) -> None:
         site.store(LINEAGE_KEY, None)
         self.parts.sites.forget(site.database.number)
-        self.review()
 
     # -- sites that dial in ----------------------------------------------------------------------
 
@@ -390,6 +410,7 @@ class Links(NodePart):
             return LinksReport(database=name, family=None, site=None, conflicts=0, links=[])
         reports = []
         journal = self.parts.journal
+        problem = self._suspended
         if linked is not None:
             reports += [_describe(database, status, "out") for status in linked.outgoing]
             reports += [_describe(database, status, "in") for status in linked.incoming]
@@ -397,6 +418,7 @@ class Links(NodePart):
             # The log has refused writes ever since this node became primary, so no link was
             # started. Report that as the problem of each outgoing link.
             problem = journal.refusal.message.decode()
+        if problem is not None:
             for urls, stored in links.dials.items():
                 user = stored.partition(b" ")[0].decode()
                 now = self.clock.wall()

@@ -128,7 +128,7 @@ class Logins:
                 session.status.end()
                 session.status.set_reason(NOT_CAUGHT_UP.message)
                 self.scheduler.enqueue(session)
-            raise CommandError(NOT_CAUGHT_UP)
+            raise CommandError(self.journal.stale_error)
         if second == SIGNED and third.partition(b" ")[0] and name != self.catalogue.admin.name:
             # A signature cannot be guessed, so check a signed token at once. The delay after failed
             # logins applies only if the signature turns out to be wrong.
@@ -182,7 +182,7 @@ class Logins:
             return self._throttled(session, impersonate, sent).addCallback(logged_in)
         if not user and (not token or user_ids.anonymous_secret(token)):
             if self.journal.staleness is Staleness.STARTING:
-                raise CommandError(NOT_CAUGHT_UP)
+                raise CommandError(self.journal.stale_error)
             database = named(self.catalogue, given.database)
             admit = self.visitors.admit_anonymous
             return succeed(logged_in(admit(session, database, token, given.may_be_new)))
@@ -191,7 +191,7 @@ class Logins:
             return signing_in.addCallback(logged_in)
         if given.is_optional:
             if self.journal.staleness is Staleness.STARTING:
-                raise CommandError(NOT_CAUGHT_UP)
+                raise CommandError(self.journal.stale_error)
             database = named(self.catalogue, given.database)
             return self._use_signed(session, database, token, refuse).addCallback(logged_in)
         if user and hmac.compare_digest(user, self.info.user):
@@ -270,14 +270,14 @@ class Logins:
             # refused.
             self._count_failure(session)
             if is_starting:
-                raise CommandError(NOT_CAUGHT_UP)
+                raise CommandError(self.journal.stale_error)
             if named(self.catalogue, name).user_token(user) is None:
                 if self._is_password(password):
                     raise CommandError(LOCAL_ADMIN_ONLY, ErrorKind.UNAUTHORIZED)
                 raise CommandError(INVALID_TOKEN)
             return self._use(session, name, user, password)
         if is_starting and name not in self.catalogue.by_name:
-            raise CommandError(NOT_CAUGHT_UP)
+            raise CommandError(self.journal.stale_error)
         database = named(self.catalogue, name)
         self.access.make_admin(session)
         self.access.select(session, database, Principal())
@@ -293,7 +293,7 @@ class Logins:
             self._count_failure(session)
             raise CommandError(b"only the admin may act as a visitor", ErrorKind.UNAUTHORIZED)
         if self.journal.staleness is Staleness.STARTING:
-            raise CommandError(NOT_CAUGHT_UP)
+            raise CommandError(self.journal.stale_error)
         self.visitors.impersonate(session, named(self.catalogue, name), visitor)
         _logger.info(
             "the admin at {peer} acts as the visitor {user!r} of {database}",

@@ -24,7 +24,6 @@ from nuntwist.database.json_values import check_length
 from nuntwist.database.queries.query import IndexQuery
 from nuntwist.database.ranges import intersection
 from nuntwist.errors import (
-    NOT_CAUGHT_UP,
     UNCOMMITTED,
     CommandError,
     Error,
@@ -106,7 +105,7 @@ class Watches:
         # two cases.
         def refuse(reason: Failure) -> Deferred[Watching]:
             reason.trap(CommandError)
-            raise CommandError(NOT_CAUGHT_UP)
+            raise CommandError(self.journal.stale_error)
 
         # Continue in a later reactor iteration, after the call that applies the last log entry.
         confirmed = self.scheduler.in_turn(session, self.batches.concerns.when_linearizable())
@@ -114,7 +113,7 @@ class Watches:
 
     def _check_current(self) -> None:
         if self.journal.staleness is not Staleness.CURRENT:
-            raise CommandError(NOT_CAUGHT_UP)
+            raise CommandError(self.journal.stale_error)
         if self.journal.is_stalled:
             raise CommandError(UNCOMMITTED)
 

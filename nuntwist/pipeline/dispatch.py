@@ -22,7 +22,6 @@ from nuntwist.errors import (
     INTERNAL,
     NO_DATABASE,
     NOT_ADMIN,
-    NOT_CAUGHT_UP,
     RULES_CHANGED,
     SECURE_KEY,
     CommandError,
@@ -122,7 +121,7 @@ class Dispatcher:
         needs_log = not operation.only_reports or call.numbering is not None
         refusal = journal.refusal if needs_log else journal.not_primary
         if journal.staleness is Staleness.STARTING and _needs_current_state(session, operation):
-            outcome = NOT_CAUGHT_UP
+            outcome = journal.stale_error
         elif outcome is not None and call.numbering is not None and call.numbering.again:
             # The session has lost its login, but an earlier copy of the write had one.
             outcome = _RETRY_WITHOUT_LOGIN

@@ -22,6 +22,7 @@ In reading order:
 - ``process_setup`` keeps an application's threads and forks from delaying the exit, and
   ``resolver`` from delaying name resolution.
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
+- ``copies`` keeps a node with a copied data directory from changing its original.
 - ``memory_budget`` divides the memory of the machine among data, indexes and clients.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
 - ``deployment`` stores a rules file when a single node starts.

@@ -6,16 +6,19 @@ from twisted.logger import Logger
 
 from nuntwist.base.heap import permanent_objects
 from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.config import NodeConfig
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import (
     CorruptData,
+    StartError,
     counted,
     damaged_file,
 )
 from nuntwist.interfaces import IStorage
 from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import DiskFiles
+from nuntwist.storage.recovery import SnapshotMismatch
 
 
 def accept_torn_write(
@@ -50,18 +53,29 @@ def accept_loss(identity: NodeIdentity) -> bool:
     return bool(hard_state.formed or hard_state.shared or hard_state.reader)
 
 
-def load_data(node: Node, files: DiskFiles, directory: str, logger: Logger) -> None:
+def load_data(
+    node: Node, files: DiskFiles, config: NodeConfig, identity: NodeIdentity, logger: Logger
+) -> None:
     """Load the snapshots and replay the log.
 
-    :param directory: the path of the data directory, for messages.
-    :raise StartError: if a file is damaged.
+    :raise StartError: if a file is damaged, or the snapshots do not match the log.
     """
+    directory = config.dbs_dir
     began = node.clock.seconds()
     try:
         with permanent_objects():
             replayed = node.recover(files)
     except CorruptData as error:
         raise damaged_file(error, directory) from None
+    except SnapshotMismatch:
+        former = identity.hard_state.storage
+        if former in ("", config.read_strategy, config.write_strategy):
+            raise
+        raise StartError(
+            f"NUN_STORAGE_STRATEGY is {config.read_strategy}, but this node has written its"
+            f" snapshots to the storage {former}. Nothing was changed: set it to {former} again. To"
+            " change the storage, move the data with `nun-db backup` and `nun-db restore`."
+        ) from None
     catalogue = node.catalogue
     databases = [d for d in catalogue.by_id.values() if d is not catalogue.admin]
     if not databases and not node.oplog.last.index:

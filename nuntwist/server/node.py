@@ -120,6 +120,7 @@ class Node:
     :ivar parts: receive each event of the lifecycle, in this order.
     :ivar replica_set: the status of its replica set; :mod:`nuntwist.server.replicas` assigns it
         after recovery.
+    :ivar declare: settles a copied data directory; the same module assigns it.
     :ivar workers: returns the status of the worker processes; the service sets it if any exist.
     :ivar arbitration: sends write conflicts to the clients that have offered to resolve them
         (arbiters).
@@ -127,6 +128,7 @@ class Node:
 
     _logger = Logger()
     replica_set: ReplicaSet
+    declare: Callable[[bool], None]
     workers: Callable[[], Sequence[WorkerView]] = tuple
 
     def __init__(
@@ -448,7 +450,7 @@ class Node:
             self.watches,
             Conflicts(self.catalogue, self.arbitration, self.writer, self.journal, self.limits),
             ConnectionOperations(self.registry, self.pipeline.batches.concerns),
-            Cluster(replica_set),
+            Cluster(replica_set, lambda is_copy: self.declare(is_copy)),
             LinkOperations(self.catalogue, self.links, self.secrets),
             Databases(
                 self.limits, self.catalogue, self.state, hashing, self.snapshots, self.indexes

@@ -13,8 +13,11 @@ from twisted.logger import Logger
 
 from nuntwist.access.rule_compatibility import NEEDS_BUCKET, database_with_files
 from nuntwist.access.tokens.login_throttle import LoginThrottle
+from nuntwist.base.log_entry import Epoch
 from nuntwist.cluster.bully.election.kinds import find_election
 from nuntwist.cluster.bully.member import Member
+from nuntwist.cluster.bully.membership.members import own_members
+from nuntwist.cluster.bully.membership.restoration import restored_data
 from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.state_swap import StateSwap
 from nuntwist.cluster.hard_state import NodeIdentity
@@ -30,10 +33,11 @@ from nuntwist.cluster.shared_log.secret import SetSecret
 from nuntwist.cluster.shared_log.status import SharedLogStatus
 from nuntwist.commit.journal import Staleness
 from nuntwist.config import NodeConfig
-from nuntwist.errors import StartError
+from nuntwist.errors import CommandError, StartError
 from nuntwist.files.stores import FolderStore
 from nuntwist.interfaces import Engine
 from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
+from nuntwist.server.copies import CopyGuard
 from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import Files, InThread
 
@@ -155,6 +159,10 @@ class Replicas(ABC):
     def __init__(
         self, node: Node, identity: NodeIdentity, files: Files, world: World, concern: Concern
     ) -> None:
+        # Raise the saved epoch to the highest one in the log and the snapshots, so that any later
+        # election uses a higher number.
+        known = [node.oplog.last.epoch, *(header.epoch for header in node.storage.held.values())]
+        identity.raise_epoch(Epoch(max(known).number, 0))
         journal = node.pipeline.journal
         journal.majority = concern.majority
         # A copy of the primary's data (a full sync) may contain uncommitted writes. With the write
@@ -166,6 +174,7 @@ class Replicas(ABC):
         self._world = world
         self._parts = parts_of(node, files, world.in_thread)
         self.expelled: Deferred[str] = Deferred()
+        node.declare = self.declare
 
     def _make_connections(self, run: int) -> None:
         """Prepare the connections to other nodes.
@@ -189,9 +198,24 @@ class Replicas(ABC):
         )
         # A standalone node refuses connections from other nodes. Otherwise a replica set that lists
         # its address by mistake would overwrite its data.
-        self.accept_peer = None if options.is_alone else self._manager.accept
+        self.accept_peer = None if options.is_alone else self._accept_peer
         self.accept_worker = self._manager.accept if options.has_workers else None
         self.worker_key = options.key if options.has_workers else b""
+
+    def _accept_peer(self) -> PeerProtocol | None:
+        return None if self.is_isolated else self._manager.accept()
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether this node connects to no other, because it may be a copy of a member."""
+        return False
+
+    @abstractmethod
+    def declare(self, is_copy: bool) -> None:
+        """Settle whether the data directory is a copy, or was moved.
+
+        :raise CommandError: if there is nothing to settle.
+        """
 
     @property
     def has_left(self) -> bool:
@@ -269,16 +293,21 @@ class BullyReplicas(Replicas):
                 f"The data directory {config.dbs_dir} belongs to a replica set that keeps its log"
                 " in an engine: set NUN_OPLOG, or move the data by a backup and a restore."
             )
+        identity.record_role(config.role == "reader")
         concern = Concern(config.write_concern == "majority", TIMEOUT_MS)
         super().__init__(node, identity, files, world, concern)
-        members = self._parts.replica.members
+        replica = self._parts.replica
+        self._copy_guard = CopyGuard(node, replica, identity, files)
+        restored = restored_data(identity, replica, node.storage.held.values())
+        if restored is not None:
+            node.job_oversight.note_restore(restored.index)
+        members = own_members(replica.members, identity).members
         is_alone = not (config.replicate_addresses or identity.hard_state.formed or members)
         if is_alone:
             # A standalone node is its own majority, so a durable write need not wait for the commit
             # index.
             node.journal.majority = False
         options = _set_options(config, node, world, is_alone)
-        identity.record_role(config.role == "reader")
         identity.record_start(world.boot, config.durability == "disk", is_alone)
         self.member = member = Member(
             identity=identity,
@@ -288,6 +317,7 @@ class BullyReplicas(Replicas):
             clock=reactor,
             rng=world.rng,
             connector=self,
+            restored=restored,
         )
         node.replica_set = member.status
         self._make_connections(member.run)
@@ -299,7 +329,24 @@ class BullyReplicas(Replicas):
 
     def connect(self) -> None:
         member = self.member
-        self._manager.set_addresses(() if member.withdrawn else member.discovery.addresses())
+        stays_out = member.withdrawn or self.is_isolated
+        self._manager.set_addresses(() if stays_out else member.discovery.addresses())
+
+    @property
+    def is_isolated(self) -> bool:
+        return self.member.peers.is_isolated
+
+    def declare(self, is_copy: bool) -> None:
+        self._copy_guard.declare(is_copy)
+        if self.has_left:
+            raise CommandError(b"the declaration is stored, but this node needs a restart")
+        # No other node knows the id of a standalone node, so its next start is soon enough.
+        if is_copy and not self.member.peers.is_alone:
+            self.member.leave_original()
+            self._manager.change_id(self._identity.node_id, self.member.run)
+        self.member.end_isolation()
+        self.connect()
+        self._node.links.review()
 
     def unconnected_peer(self) -> str | None:
         """Describe a node that accepts TCP connections but has no working peer connection to this
@@ -338,8 +385,8 @@ class SharedLogReplicas(Replicas):
         if node.journal.oplog.last.index and not identity.hard_state.shared:
             raise StartError(
                 f"NUN_OPLOG is set, but the data directory {config.dbs_dir} has data that is in no"
-                " engine: start with an empty one, and move the data by a backup and a restore"
-                " (docs/operations/engines.md)."
+                " engine: keep it, start with an empty one, and move the data by a backup and a"
+                " restore (docs/operations/engines.md)."
             )
         super().__init__(node, identity, files, world, Concern(True, int(WRITE_SECONDS * 1000)))
         node.pipeline.batches.concerns.allows_primary = False
@@ -364,6 +411,12 @@ class SharedLogReplicas(Replicas):
 
     def connect(self) -> None:
         """Do nothing: the node reads the address of the primary from NATS or PostgreSQL."""
+
+    def declare(self, is_copy: bool) -> None:
+        raise CommandError(
+            b"the data of this node is in its engine, so its directory needs no declaration; to"
+            b" make a copy, see docs/operations/staging.md"
+        )
 
     def hand_over(self) -> Deferred[None]:
         member = self.member

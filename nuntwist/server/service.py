@@ -34,7 +34,7 @@ from twisted.logger import Logger
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.heap import freeze_heap, tune_heap
 from nuntwist.base.lifecycle import Timer
-from nuntwist.base.log_entry import NO_EPOCH, Epoch
+from nuntwist.base.log_entry import NO_EPOCH
 from nuntwist.base.metrics import Counters, NodeInfo
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
@@ -67,6 +67,7 @@ from nuntwist.operations.writes.conflicts import DecidedConflicts
 from nuntwist.server.children.code_changes import Sources
 from nuntwist.server.client_ports import ClientPorts, check_keys_for_workers
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
+from nuntwist.server.copies import may_share_prefix
 from nuntwist.server.data_loading import accept_loss, accept_torn_write, load_data
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.fatal_errors import exit_after_exception, exit_after_log_failure
@@ -245,7 +246,7 @@ class DatabaseService(MultiService):
         self._installed_plugins = find_plugins(self.config.plugins)
         self._lock_directory()
         self._build()
-        load_data(self.node, self._files, self.config.dbs_dir, self._logger)
+        load_data(self.node, self._files, self.config, self._identity, self._logger)
         self._begin_audit()
         self._join_set()
         self._listen()
@@ -283,7 +284,13 @@ class DatabaseService(MultiService):
         remove_worker_data(config.dbs_dir)
         self._writing = self._threads("writing")
         self._storage = make_storage(
-            StorageSetup(config, files, self._writing, is_new=identity.epoch == NO_EPOCH)
+            StorageSetup(
+                config,
+                files,
+                self._writing,
+                is_new=identity.epoch == NO_EPOCH,
+                may_be_copy=may_share_prefix(config, identity, files),
+            )
         )
         self._oplog = self._make_log(files, identity)
         for part in (self._storage, self._oplog):
@@ -383,14 +390,10 @@ class DatabaseService(MultiService):
         return thread_pool(self._reactor, self._closing, name, count, daemon=daemon)
 
     def _join_set(self) -> None:
-        # Raise the saved epoch to the highest one in the log and the snapshots, so that any later
-        # election uses a higher number.
-        known = [self._oplog.last.epoch, *(header.epoch for header in self._storage.held.values())]
         last_index = max(self.node.journal.index, self._oplog.last.index)
         try:
-            copied_until = self._identity.record_copy(last_index)
-            self.node.sweeper.ownership.note_origin(self.config.dbs_dir, copied_until)
-            self._identity.raise_epoch(Epoch(max(known).number, 0))
+            self._identity.record_copy(last_index)
+            self._identity.save(storage=self.config.write_strategy)
             world = self._world()
             parts = self.config, self.node, self._identity, self._files, self._clock, world
             if self.config.oplog_url:
@@ -401,6 +404,8 @@ class DatabaseService(MultiService):
             raise StartError(
                 f"The data directory {self.config.dbs_dir} cannot be written: {error.strerror}."
             ) from None
+        copied_until = self._identity.hard_state.copied_until
+        self.node.sweeper.ownership.note_origin(self.config.dbs_dir, copied_until)
         self._replicas.start()
         self._closing.callback(self._replicas.stop)
 
@@ -475,6 +480,9 @@ class DatabaseService(MultiService):
         if accept is None:
             is_member = config.role == "member" and not config.oplog_url
             theirs = reader_config(config, node.info.address if is_member else None)
+            if self._replicas.is_isolated:
+                # The workers learn of other members from the main process, once that has any.
+                theirs = replace(theirs, replicate_addresses=(node.info.address,))
         else:
             # Worker processes connect to a private port, so that the public TCP port of a
             # standalone node still refuses other nodes.

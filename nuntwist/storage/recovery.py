@@ -57,6 +57,10 @@ _stamp = itemgetter(STAMP)
 _REPAIR = "see what `nun-db oplog repair` can do: the node loses writes that only the log had"
 
 
+class SnapshotMismatch(StartError):
+    """The snapshots and the log do not add up to a complete state."""
+
+
 class Recovery:
     """Loads the snapshots and replays the log, once.
 
@@ -109,7 +113,8 @@ class Recovery:
         reached = self._reached
         if reached > self._oplog.last:
             is_linked = any(database.links for database in self._catalogue.by_id.values())
-            if is_linked or reached.index > self._catalogue.admin.saved_index:
+            admin = self._storage.held.get(ADMIN_ID)
+            if is_linked or admin is None or reached != Position(admin.epoch, admin.index):
                 # The snapshots were taken at different log indexes, and the log between them is
                 # missing; or a database is linked with another replica set. Record no epoch, so
                 # that no other node mistakes this state for a point in its own log and continues
@@ -204,7 +209,7 @@ class Recovery:
             reached = self._reached
             self._reached = Position(max(reached.epoch, held.epoch), max(reached.index, held.index))
             return
-        raise StartError(
+        raise SnapshotMismatch(
             f"The log ends at index {last}, but the snapshot of the database"
             f" {name.decode()} has index {held.index}: the end of the log is missing."
             " Nothing was changed. Restore the whole data directory from a backup, or copy it and"
@@ -223,10 +228,11 @@ class Recovery:
                 " oplog repair`: the node then starts with what the snapshots hold, and loses"
                 " later writes"
             )
-            raise StartError(
+            raise SnapshotMismatch(
                 f"The log begins with index {first}, but the snapshots cover no more than"
                 f" index {covered}: a snapshot or the beginning of the log is missing."
-                " Nothing was changed; restore the whole data directory from a backup"
+                " Nothing was changed. If you have changed NUN_STORAGE_STRATEGY, change it back;"
+                " otherwise restore the whole data directory from a backup"
                 f"{way if self._held_to else ''}."
             )
 
@@ -304,7 +310,7 @@ class Recovery:
                 )
                 continue
             way = ", or move all database-* files to another place: then all is read from the log"
-            raise StartError(
+            raise SnapshotMismatch(
                 f"The snapshot of the database {name.decode()}, number {number}, is missing."
                 " Nothing was changed; restore the whole data directory from a backup"
                 f"{way if self._oplog.first == 1 else ''}."

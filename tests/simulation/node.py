@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Any, NoReturn, TypeAlias
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
 
 from twisted.internet.defer import Deferred, execute
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import ADMIN_ID, NO_EPOCH
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.cluster.bully.election.bully import Bully
 from nuntwist.cluster.bully.election.kinds import BullyElection
@@ -27,8 +29,10 @@ from nuntwist.links.dialer import Dial, no_network
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
+from nuntwist.server.copies import may_share_prefix
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, Replicas, SharedLogReplicas, World
+from nuntwist.storage.data_directory import replace_durably
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER
@@ -36,6 +40,9 @@ from nuntwist.testing.clock import Process, SkewedClock
 from tests.simulation.network import Network, SimulatedEndpoint
 from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.memory_engine import MemoryEngine
+
+if TYPE_CHECKING:
+    from nuntwist.storage.snapshots.stores.s3 import BucketCopy, Prefix
 
 CHECK_SECONDS = 2.0
 """Seconds between two comparisons of the nodes' state checksums. The interval is short, so that
@@ -108,6 +115,8 @@ class SimulatedNode:
     :ivar on_log_failed: called when its log cannot be written, which ends the process.
     :ivar dial: opens the connections of its links to other sites.
     :ivar plugins: the plugins to load at its next start.
+    :ivar prefix: where it uploads its snapshots; None for nowhere.
+    :ivar read_prefix: where it finds its first snapshots, if not in ``prefix``.
     :ivar said: its last line in the trace.
     """
 
@@ -142,6 +151,8 @@ class SimulatedNode:
         self.on_log_failed: Callable[[], None] = self.crash
         self.dial: Dial = no_network
         self.plugins: tuple[object, ...] = ()
+        self.prefix: Prefix | None = None
+        self.read_prefix: Prefix | None = None
         self.is_reader = config.role == "reader"
         self._config = config
         self._boots = 1
@@ -203,6 +214,11 @@ class SimulatedNode:
 
     # -- life cycle --------------------------------------------------------------------------
 
+    def configure(self, **settings: Any) -> None:
+        """Change fields of the configuration, for the next start."""
+        self._config = replace(self._config, **settings)
+        self.address = self._config.external_address
+
     def start(self) -> None:
         """Start a process with the existing files."""
         self.process = self._make_process()
@@ -212,7 +228,7 @@ class SimulatedNode:
             identity.node_id = self.node_id
             identity.write()
         self._starts = True
-        self._make_node()
+        self._make_node(identity)
         self._starts = False
         self._make_replicas(identity)
         self.running = True
@@ -239,7 +255,20 @@ class SimulatedNode:
             self.node.snapshots.take_if_due().addErrback(lambda reason: reason.trap(CommandError))
             self.process.callLater(TICK_SECONDS, self._tick)
 
-    def _make_node(self) -> None:
+    def _bucket_copy(self, identity: NodeIdentity) -> BucketCopy | None:
+        source = self.read_prefix or self.prefix
+        if source is None:
+            return None
+        # Only some tests use S3, and the random simulation must run without boto3.
+        from nuntwist.storage.snapshots.stores.s3 import BucketCopy
+
+        is_new = identity.epoch == NO_EPOCH
+        may_be_copy = may_share_prefix(self._config, identity, self.disk)
+        return BucketCopy(
+            self.disk, is_new, source, self.prefix, inflight=1, may_be_copy=may_be_copy
+        )
+
+    def _make_node(self, identity: NodeIdentity) -> None:
         process = self.process
         state_file.clean_up(self.disk)
         self._observed = _ObservedOplog(
@@ -251,11 +280,11 @@ class SimulatedNode:
             lambda reason: self.on_log_failed(),
         )
         oplog: IOplog = self._observed
-        names = random.Random(self.place * 1_000_000 + self.lives)
+        names = random.Random(self.node_id * 1_000_000 + self.lives)
         # Seed these random bytes differently at each start, because a linked database derives from
         # them the id that marks its writes, and that id must not repeat.
         secrets = random.Random(f"secrets {self.place} {self.lives}")
-        storage = DiskStorage(self.disk, self._in_thread, rng=names)
+        storage = DiskStorage(self.disk, self._in_thread, self._bucket_copy(identity), rng=names)
         oplog.open()
         storage.open()
         started = int(self.wall() * 1000.0)
@@ -269,6 +298,7 @@ class SimulatedNode:
             limits=self.limits,
             plugins=self.plugins,
             dial=self.dial,
+            is_new=identity.epoch == NO_EPOCH,
         )
         ApplicationLayer(self.node, _no_threads, processes={})
         self.node.recover(self.disk)
@@ -305,6 +335,18 @@ class SimulatedNode:
     def copy_files(self) -> None:
         """Make a backup copy of the node's files."""
         self._older = self.identity_files.copy(), self.disk.copy()
+
+    def take_snapshots_of(self, other: SimulatedNode) -> None:
+        """Give this new node the snapshots of another, if they are a whole round, as in S3."""
+        storage = DiskStorage(other.disk, execute)
+        storage.open()
+        admin = storage.held.get(ADMIN_ID)
+        if admin is None or state_file.NAME in other.disk.names():
+            return
+        if all(header.index <= admin.index for header in storage.held.values()):
+            for snapshot in storage.snapshots.values():
+                for name in snapshot.files:
+                    replace_durably(self.disk, name, bytes(other.disk.contents[name]))
 
     def restore_files(self) -> None:
         """Restore the node's files from the copy of :meth:`copy_files`, while the node is down."""

@@ -227,7 +227,7 @@ class FileRequest:
     ) -> tuple[StoredDatabase, FileRecord]:
         """Check the signature, and return the record that the URL names."""
         if self._pipeline.journal.staleness is Staleness.STARTING:
-            raise CommandError(NOT_CAUGHT_UP)
+            raise CommandError(self._pipeline.journal.stale_error)
         database = self._pipeline.catalogue.by_name.get(self._database_name)
         if database is None or not hmac.compare_digest(
             signature, sign(database, self._file_id).encode()

@@ -62,9 +62,10 @@ def check_allowed(files: Files, damaged: Sequence[SnapshotReport], names: Collec
             # Refuse on a member of a replica set. Its log would still match that of the other
             # nodes, so they would consider it up to date, and never send it the discarded database.
             raise CliError(
-                f"{damaged[0].damage}. This node belongs to a replica set: move the data directory"
-                " away, and it copies all data from its primary. If no other copy is left, move"
-                f" only {FILE_NAME} away, repeat this command, and start the node alone."
+                f"{damaged[0].damage}. This node belongs to a replica set. If that has a primary,"
+                " move the data directory away, and the node copies all data from there. If no"
+                f" other copy is left, move only {FILE_NAME} away, repeat this command, and start"
+                " the node without NUN_REPLICATE_ADDR."
             )
     for report in damaged:
         if not _is_named(report, names):
@@ -181,7 +182,8 @@ def download_others(files: Files, names: Collection[str], dry_run: bool) -> Iter
         if (admin := found.get(ADMIN_ID)) is None:
             raise CliError("There are no snapshots in the bucket; check NUN_S3_PREFIX.")
         absent = {number for number, _ in admin.header.databases or () if not found.get(number)}
-        _write_admin(files, admin.header, admin, without=absent)
+        # Without an epoch, no primary takes this state for a point in its log.
+        _write_admin(files, replace(admin.header, epoch=NO_EPOCH), admin, without=absent)
     yield (
         f"The node starts with the databases of the bucket except {', '.join(names)}. Its first"
         " snapshot deletes the objects that were left out, so copy the prefix before you start it."

@@ -27,22 +27,27 @@ from nuntwist.cluster.bully.election.reader import READER
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.hand_over import HandOver
 from nuntwist.cluster.bully.membership.discovery import Connector, Discovery
-from nuntwist.cluster.bully.membership.members import Hello, Invitation, decode_members
+from nuntwist.cluster.bully.membership.members import Hello, Invitation, own_members
 from nuntwist.cluster.bully.membership.peers import BullyPeers
 from nuntwist.cluster.bully.replication.primary import Primary
 from nuntwist.cluster.bully.replication.secondary import Secondary
 from nuntwist.cluster.bully.replication.state_check import StateCheck
 from nuntwist.cluster.bully.status import ClusterStatus
 from nuntwist.cluster.bully.waiting_messages import WaitingMessages
-from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.cluster.hard_state import NodeIdentity, RestoredData
 from nuntwist.cluster.peers.handshake import Peer
-from nuntwist.cluster.peers.table import PeerConnection, ReplicaSetOptions
+from nuntwist.cluster.peers.table import ONE_IS_A_COPY, PeerConnection, ReplicaSetOptions
 from nuntwist.cluster.services import ReplicaParts, Services
+from nuntwist.cluster.staleness import CUT_OFF_TIMEOUTS
+from nuntwist.commit.journal import Staleness
+from nuntwist.errors import ISOLATED_COPY, NO_MAJORITY, NOT_CAUGHT_UP
 from nuntwist.interfaces import IElectionKind
 
 _RANDOM_BITS: Final = 20
 """The number of random bits that follow the start time in the id of a process. They distinguish two
 processes that start in the same millisecond."""
+_COPIED: Final = 1 << 63
+"""This bit in the id of a process makes a copy seem younger than its original, which then stays."""
 
 _logger = Logger()
 
@@ -53,6 +58,7 @@ class Member:
     :param identity: node id, epoch and votes on disk.
     :param kind: creates the election; a new one is needed for each replica set that the node joins.
     :param connector: makes the connections to other nodes.
+    :param restored: describes the snapshots from which the node has started; None if it has not.
     :ivar run: the id of this process. If two processes have the same node id, the one with the
         lower ``run`` was started first, and stays in the replica set.
     :ivar status: reports the state of the replica set, and runs the commands of operators.
@@ -70,20 +76,25 @@ class Member:
         clock: IClock,
         rng: random.Random,
         connector: Connector,
+        restored: RestoredData | None,
     ) -> None:
         replica = parts.replica
         scheduler = parts.pipeline.scheduler
         oplog = replica.journal.oplog
         started = replica.info.process_id
         self.run = started << _RANDOM_BITS | rng.getrandbits(_RANDOM_BITS)
+        if identity.hard_state.unsettled:
+            self.run |= _COPIED
         self.running = False
         self.withdrawn = False
         kind = READER if options.is_reader else kind
         self.replica = replica
         self._kind = kind
+        membership = own_members(replica.members, identity)
         self.peers = peers = BullyPeers(
-            identity.node_id, options, clock, decode_members(replica.members), self._in_sync_changed
+            identity.node_id, options, clock, membership, self._in_sync_changed
         )
+        peers.is_isolated = identity.hard_state.unsettled and peers.has_moved
         self.voter = voter = Voter(
             peers=peers,
             identity=identity,
@@ -100,8 +111,9 @@ class Member:
         self.secondary = secondary = Secondary(
             voter, replica, services.sync_receiver, services.staleness.caught_up
         )
-        self.discovery = Discovery(voter, replica, primary, connector, self._change_set)
+        self.discovery = Discovery(voter, replica, primary, connector, self._change_set, restored)
         self.hand_over = HandOver(voter, replica, primary)
+        self._waiting = WaitingMessages(voter, secondary, self.discovery)
         self.status = ClusterStatus(
             voter=voter,
             replica=replica,
@@ -110,8 +122,8 @@ class Member:
             discovery=self.discovery,
             hand_over=self.hand_over,
             readiness=services.readiness,
+            waiting=self._waiting,
         )
-        self._waiting = WaitingMessages(voter, secondary, self.discovery)
         self._loop = LoopingCall(self._tick)
         self._loop.clock = clock
 
@@ -147,13 +159,32 @@ class Member:
     # -- life cycle --------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Take part in the replica set."""
-        self.running = True
+        """Take part in the replica set, unless the node is isolated."""
         self.services.staleness.start()
         self.replica.stand_by(None)
+        if self.peers.is_isolated:
+            self.services.staleness.explain(ISOLATED_COPY)
+            return
+        self.running = True
+        self.discovery.start()
         self.voter.election.start()
         if self.running and not self.peers.is_alone:
             self._loop.start(self.peers.options.timing.election_timeout / 4)
+
+    def end_isolation(self) -> None:
+        """Start an isolated node, because an operator has declared what its data directory is."""
+        if self.peers.is_isolated:
+            self.peers.is_isolated = False
+            self.start()
+
+    def leave_original(self) -> None:
+        """Continue as a new node, under the id that this declared copy was given. The caller
+        closes the connections."""
+        for node in tuple(self.peers.connections):
+            self._forget(node)
+        self.run &= ~_COPIED
+        self.peers.change_id(self.voter.identity.node_id)
+        self.discovery.start_over()
 
     def stop(self) -> None:
         """Stop taking part in the replica set. The connections stay open; their owner closes
@@ -180,10 +211,12 @@ class Member:
         """Leave the replica set, because another process has the same node id and was started
         first."""
         self.withdrawn = True
+        if self.run & _COPIED:
+            # The original exists, even if this directory was declared as moved.
+            self.voter.save(unsettled=True)
         self._leave(
-            f"node id {first.node:016x} is already in use by {in_short(first.address)}: this data"
-            " directory is a copy. Stop this node, move its data directory away and start it again;"
-            " then it joins as a new member"
+            f"node id {first.node:016x} is already in use by {in_short(first.address)}, so this"
+            f" node is refused. {ONE_IS_A_COPY}"
         )
         _logger.critical("{why}", why=self.peers.failed)
         for connection in list(self.peers.connections.values()):
@@ -224,9 +257,27 @@ class Member:
             # This node has not joined other nodes yet, and holds the only copy of its data. So the
             # data cannot be stale, even without a primary.
             self.services.staleness.caught_up()
+        self._explain_staleness()
+        if hard_state.unsettled and self._follows_settled_primary():
+            _logger.info("this node has caught up with its replica set, so it counts as moved")
+            self.voter.save(unsettled=False)
+        self.primary.update_addresses()
         self.hand_over.check_log()
         self.state_check.tick()
         self._waiting.tick()
+
+    def _explain_staleness(self) -> None:
+        peers = self.peers
+        # A node that has just started has had no time to reach the others.
+        running_seconds = peers.clock.seconds() - (self._loop.starttime or 0.0)
+        has_tried = running_seconds >= CUT_OFF_TIMEOUTS * peers.options.timing.election_timeout
+        error = NO_MAJORITY if has_tried and peers.lacks_majority else NOT_CAUGHT_UP
+        self.services.staleness.explain(error)
+
+    def _follows_settled_primary(self) -> bool:
+        primary = self.peers.hellos.get(self.peers.in_sync_with or 0)
+        is_current = self.replica.journal.staleness is Staleness.CURRENT
+        return primary is not None and not primary.unsettled and is_current and self.peers.is_member
 
     def _check_election(self) -> None:
         peers = self.peers
@@ -253,7 +304,8 @@ class Member:
 
     def _change_set(self) -> None:
         voter = self.voter
-        voter.election.stop()
+        if self.running:
+            voter.election.stop()
         voter.election = self._kind.make(voter)
         self._check_election()
         self.peers.progress.clear()
@@ -262,7 +314,8 @@ class Member:
         # Send ``Hello`` before the election starts: the other nodes ignore this node's messages
         # until its ``Hello`` names their replica set.
         self.discovery.send_hello()
-        voter.election.start()
+        if self.running:
+            voter.election.start()
         for node, hello in tuple(self.peers.hellos.items()):
             self._hello_received(node, hello)
 
@@ -335,5 +388,6 @@ class Member:
     def _hello_received(self, node: int, hello: Hello) -> None:
         if node in self.peers.connected:
             self.primary.hello_received(node, hello)
+            self.discovery.check_primary(node, hello)
         else:
             self.discovery.hello_received(node, hello)

@@ -4,6 +4,7 @@ it."""
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import chain, islice
 from typing import Final
 
@@ -16,9 +17,12 @@ from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.hand_over import HandOver
 from nuntwist.cluster.bully.membership.discovery import Discovery
 from nuntwist.cluster.bully.membership.members import Hello, Invitation
+from nuntwist.cluster.bully.membership.restoration import time_text
 from nuntwist.cluster.bully.replication.primary import Primary
 from nuntwist.cluster.bully.replication.secondary import Secondary
 from nuntwist.cluster.bully.replication.sender import LogSender
+from nuntwist.cluster.bully.waiting_messages import WaitingMessages
+from nuntwist.cluster.hard_state import UNSETTLED
 from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.status import SetStatus
@@ -46,6 +50,7 @@ class ClusterStatus(SetStatus):
         discovery: Discovery,
         hand_over: HandOver,
         readiness: Readiness,
+        waiting: WaitingMessages,
     ) -> None:
         super().__init__(voter.peers, replica, readiness)
         self.voter = voter
@@ -53,19 +58,37 @@ class ClusterStatus(SetStatus):
         self.secondary = secondary
         self.discovery = discovery
         self.hand_over = hand_over
+        self._waiting = waiting
 
     # -- what is shown -----------------------------------------------------------------------
 
     def view(self) -> SetView:
         set_id = self.voter.peers.set_id
         is_formed = self.discovery.hello().formed
-        return self._view(set_id, is_formed, self.secondary.trouble, self._replicas())
+        snapshots = self.voter.identity.hard_state.restored_from
+        return replace(
+            self._view(set_id, is_formed, self.secondary.trouble, self._replicas()),
+            unsettled=self.voter.identity.hard_state.unsettled,
+            restored_from=None if snapshots is None else time_text(snapshots.time),
+        )
+
+    def warnings(self) -> Sequence[str]:
+        peers = self.voter.peers
+        found = self.discovery.outsiders.warnings()
+        is_waiting = peers.primary is None and not (peers.is_isolated or peers.failed)
+        if is_waiting and not found and (reason := self._waiting.reason()):
+            found.append(reason)
+        if self.voter.identity.hard_state.unsettled:
+            found.append(UNSETTLED)
+        return found
 
     def _is_primary(self) -> bool:
         return self.primary.leads
 
     def _why_not_following(self) -> str | None:
         peers = self.voter.peers
+        if peers.is_isolated:
+            return "this node may be a copy of a member"
         if peers.primary is None:
             return "no primary is known"
         if self.secondary.full_sync.is_wanted:
@@ -235,13 +258,11 @@ class ClusterStatus(SetStatus):
 
     def _why_not_joined(self, node: int | None, address: str) -> str:
         hello = None if node is None else self.voter.peers.hellos.get(node)
-        if hello is None:
+        if node is None or hello is None:
             return f"{address} cannot be reached: start that node, and repeat this command"
         if hello.set_id not in (0, self.voter.peers.set_id):
-            return (
-                f"{address} belongs to another replica set: stop it, move its data directory away,"
-                " and start it again"
-            )
+            advice = self.discovery.outsiders.advice(node)
+            return f"{address} belongs to another replica set. {advice}"
         return f"{address} was invited and has not responded yet"
 
     def leave(self, address: str) -> Deferred[None]:
@@ -249,7 +270,10 @@ class ClusterStatus(SetStatus):
         changes = self.primary.changes
         if changes is None:
             raise self._not_primary()
-        node = changes.membership.at(address)
+        # A member may have moved to the address of a lost one, which is then the one to remove.
+        present = {self.voter.peers.me, *self.voter.peers.connected}
+        listed = [node for node, held in changes.membership.members.items() if held == address]
+        node = min(listed, key=lambda node: node in present, default=None)
         if node is None:
             raise CommandError(b"no member has that address: " + address.encode())
         if node == self.voter.peers.me and len(changes.membership.members) > 1:

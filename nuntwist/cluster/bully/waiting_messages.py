@@ -10,10 +10,12 @@ from typing import Final
 
 from twisted.logger import Logger, LogLevel
 
-from nuntwist.base.addresses import in_short
+from nuntwist.base.addresses import in_short, is_worker_address
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.discovery import Discovery
+from nuntwist.cluster.bully.membership.restoration import RUNBOOK
 from nuntwist.cluster.bully.replication.secondary import Secondary
+from nuntwist.errors import MAJORITY_RUNBOOK
 
 DELAY: Final = 5.0
 """Seconds that a node must be without a primary, or out of sync, before it logs the reason. An
@@ -73,12 +75,15 @@ class WaitingMessages:
                 f" entries up to {self._voter.last.index}, and becomes a member of the replica set"
                 " when it has the rest"
             )
+        if is_worker_address(peers.options.address):
+            return "this worker knows no primary, so writes are refused; see nun-db status"
         if peers.options.is_reader:
             return (
                 "this reader knows no primary, so writes are refused. Reached: "
                 f"{peers.names(*peers.connections)}. See with nun-db status whether the nodes in"
-                " NUN_REPLICATE_ADDR have one. If their replica set was restored or recreated, stop"
-                " this reader, remove its data directory and start it again"
+                " NUN_REPLICATE_ADDR have one. If their replica set was restored or recreated, this"
+                " reader may have newer data: save it with nun-db backup. Then stop this reader,"
+                " move its data directory away and start it again"
             )
         if not peers.set_id:
             return self._of_a_set()
@@ -88,7 +93,31 @@ class WaitingMessages:
                 "this node was removed from its replica set: to add it again, run nun-db exec"
                 f' "join {peers.options.address}" on the primary'
             )
+        if peers.lacks_majority and (reason := self._of_newer_snapshots()):
+            return reason
         return self._of_a_majority() if peers.is_member else self._of_joining()
+
+    def _of_newer_snapshots(self) -> str | None:
+        """Advise against continuing with members whose logs end before another node's snapshots."""
+        peers = self._peers
+        hellos = {peers.me: self._discovery.hello(), **peers.hellos}
+        survivors = peers.members & hellos.keys()
+        last_index = max((hellos[node].position.index for node in survivors), default=0)
+        newer = [
+            node
+            for node, hello in hellos.items()
+            if hello.restored
+            and hello.restored.set_id == peers.set_id
+            and hello.restored.index > last_index
+        ]
+        if not newer or not survivors:
+            return None
+        return (
+            f"no majority, and the snapshots of {peers.names(*newer)} are newer than the log of"
+            f" {peers.names(*survivors)}. Start the other members with their data directories. If"
+            " those are lost, restart each node with an older log on a new, empty directory, and"
+            f" see {RUNBOOK}"
+        )
 
     def _of_a_set(self) -> str:
         peers = self._peers
@@ -96,9 +125,13 @@ class WaitingMessages:
         if self._voter.identity.hard_state.formed:
             return (
                 "this node has lost its data, and waits for the other members of its replica set:"
-                " start them, or check NUN_REPLICATE_ADDR. If all of them are lost for good, stop"
-                " this node, move its data directory away and start it again"
+                " start them, or check NUN_REPLICATE_ADDR. If all of them are lost for good, keep"
+                " this data directory, and restore a backup on a new node"
             )
+        if (restoration := self._discovery.restoration()) is not None:
+            hello = self._discovery.hello()
+            if hello.restored or not hello.holds_data:
+                return restoration.waiting_message()
         unconnected = self._discovery.connector.unconnected_peer()
         if unconnected is not None:
             return (
@@ -125,6 +158,13 @@ class WaitingMessages:
     def _of_joining(self) -> str:
         peers = self._peers
         missing = peers.names(*peers.members - set(peers.connected))
+        if peers.lacks_majority:
+            survivors = peers.names(*peers.members & peers.connected)
+            return (
+                f"this node waits to join the replica set of {survivors}, which has the log, but no"
+                f" majority. Start the former members at {missing} with their data directories. If"
+                f" those are lost, keep that of {survivors}, and see {MAJORITY_RUNBOOK}"
+            )
         return (
             f"this node wants to join the replica set of {peers.names(*peers.connected)}, and waits"
             f" for its primary. Not reached: {missing}. See with cluster-state on a member whether"
@@ -137,12 +177,12 @@ class WaitingMessages:
         reached = members & {peers.me, *peers.connected}
         incomplete = members & set(self._voter.incomplete)
         missing = peers.names(*members - reached)
-        if len(reached) <= len(members) // 2:
+        if peers.lacks_majority:
             return (
                 f"no majority, so writes are refused: this node reaches {len(reached)} of the"
                 f" {len(members)} members of its replica set, itself included. Not reached:"
-                f" {missing}. Start these nodes, or check the network. If they are lost for good,"
-                ' see "Permanent loss of a majority" in docs/operations/replication.md'
+                f" {missing}. Start these nodes with their data directories, or check the network."
+                f" If they are lost for good, see {MAJORITY_RUNBOOK}"
             )
         if len(reached - incomplete) <= len(members) // 2 and reached != members:
             return (

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
@@ -229,6 +229,12 @@ class ConnectionManager:
             connection.close()
         self._fire_if_stopped()
         return stopped
+
+    def change_id(self, node: int, run: int) -> None:
+        """Announce another node id, and close all connections that have announced the old one."""
+        self.me = replace(self.me, node=node, run=run)
+        for connection in tuple(self._open):
+            connection.close()
 
     def _fire_if_stopped(self) -> None:
         if not self._open:

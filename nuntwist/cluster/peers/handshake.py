@@ -56,7 +56,8 @@ _REFUSED = re.compile(rb"refused ([ -~]{1,200})")
 ITSELF: Final = "that is the node itself"
 NOT_THE_SAME_SECRET: Final = "the two nodes do not have the same secret"
 SAME_SECRET: Final = (
-    "give both the same NUN_CLUSTER_SECRET, or the same NUN_USER and NUN_PWD where that is not set"
+    "give both the same NUN_CLUSTER_SECRET, or the same NUN_USER and NUN_PWD where that is not set;"
+    " but if one is a copy of the other, remove the address from its NUN_REPLICATE_ADDR"
 )
 """What an operator can do if the secrets differ."""
 _NOT_UNDERSTOOD = "that is no line of the handshake"

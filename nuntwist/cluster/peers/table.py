@@ -33,6 +33,10 @@ COPY_SECONDS: Final = 5.0
 """When two running processes have the same node id for this many seconds, the newer one is reported
 as using a copied data directory. The delay avoids a false report after a restart, when the old
 process's connection lingers briefly."""
+ONE_IS_A_COPY: Final = (
+    "One of the two data directories is a copy. Stop the copy, and restart the original if it is"
+    " the refused one. To use the copy, see docs/operations/staging.md"
+)
 
 
 class PeerConnection(Protocol):
@@ -68,6 +72,8 @@ class ConnectionTable(dict[int, PeerConnection]):
         self._clock = clock
         # For each node id, the id of the last refused process and when it was first refused.
         self._refused: dict[int, tuple[int, float]] = {}
+        # For each node id, when processes at two addresses last claimed it.
+        self._contested_at: dict[int, float] = {}
 
     def add(self, connection: PeerConnection, forget: Callable[[PeerConnection], None]) -> bool:
         """Add a new connection. If the node has one already, close one of the two.
@@ -93,12 +99,22 @@ class ConnectionTable(dict[int, PeerConnection]):
         if before is None or before.peer is None or connection.peer is None:
             return False
         if before.peer.run != connection.peer.run:
+            if before.peer.address != connection.peer.address:
+                self._contested_at[node] = self._clock.seconds()
             is_first = before.peer.run < connection.peer.run
             stays = is_first and self.is_responsive(node)
             if stays:
                 self.refuse(connection.peer, before.peer.address, COPY_SECONDS)
             return stays
         return before.connecting != connection.connecting and before.connecting == (self._me < node)
+
+    def is_contested(self, node: int) -> bool:
+        """Whether processes at two addresses have lately claimed a node id."""
+        return self._clock.seconds() < self._contested_at.get(node, -COPY_SECONDS) + COPY_SECONDS
+
+    def change_id(self, me: int) -> None:
+        """Take the new id of this node."""
+        self._me = me
 
     def is_responsive(self, node: int) -> bool:
         """Whether a node is connected, and has sent something within the election timeout."""
@@ -120,9 +136,8 @@ class ConnectionTable(dict[int, PeerConnection]):
         self._refused[copy.node] = copy.run, float("inf") if is_due else since
         if is_due:
             self._logger.error(
-                "node id {node:016x} is in use by {first}, and {second} uses it, too: its data"
-                " directory is a copy, so it is refused. Stop the node at {second}, move its data"
-                " directory away and start it again; then it joins as a new member",
+                "node id {node:016x} is in use by {first}, and {second} uses it, too, so it is"
+                " refused. " + ONE_IS_A_COPY,
                 node=copy.node,
                 first=in_short(first),
                 second=in_short(copy.address),
@@ -207,6 +222,12 @@ class ReplicaSetOptions:
         return (*NEW_SETTINGS, LACKS_BUCKET) if self.lacks_bucket else NEW_SETTINGS
 
     @property
+    def uses_tls(self) -> bool:
+        """Whether the settings ask for TLS between the nodes."""
+        addresses = self.others if self.is_reader else (self.address,)
+        return any(address.startswith("tls:") for address in addresses)
+
+    @property
     def size(self) -> int:
         """The intended number of nodes in the replica set: this node and the configured others."""
         return 1 + len(self.others)
@@ -246,6 +267,11 @@ class Peers:
         self.in_sync_with: int | None = None
         self.failed: str | None = None
         self._on_in_sync = on_in_sync
+
+    def change_id(self, me: int) -> None:
+        """Take the new id of this node, which must have no connections."""
+        self.me = me
+        self.connections.change_id(me)
 
     def expected(self) -> Set[int] | None:
         """The ids of the nodes that must tell a new primary which databases have an arbiter; None

@@ -271,6 +271,10 @@ class Monitoring(Resource):
             yield name, "When the last round of snapshots succeeded, in seconds since 1970.", last
         took = counters.snapshot_seconds
         yield "snapshot_duration_seconds", "How long the last round of snapshots took.", took
+        text = "1 while the S3 prefix of this node holds the snapshots of another node."
+        yield "snapshot_prefix_taken", text, counters.prefix_taken
+        text = "1 while the data directory was copied or moved, and is not declared as either."
+        yield "unsettled_copy", text, view.unsettled
 
         text = "1 while the accounts server of nun-db serve does not respond."
         yield "accounts_failing", text, counters.accounts_failing

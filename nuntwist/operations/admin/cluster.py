@@ -23,9 +23,11 @@ class Cluster:
     """The operations on the replica set of a node.
 
     :param replica_set: returns the replica set of this node.
+    :param declare: settles a copied data directory; the argument says whether it is a copy.
     """
 
     replica_set: Callable[[], ReplicaSet]
+    declare: Callable[[bool], None]
 
     @operation(Needs.ADMIN, reads=False)
     def ignore(self, session: Session, *arguments: object) -> None:
@@ -47,6 +49,13 @@ class Cluster:
     def full_sync(self, session: Session) -> None:
         """Make this node replace its data with a full copy from the primary."""
         self.replica_set().full_sync()
+
+    @operation(Needs.ADMIN, waits=True, reads=False)
+    def declare_directory(self, session: Session, what: bytes) -> None:
+        """Settle whether the copied data directory of this node was ``moved`` or is a ``copy``."""
+        if what not in (b"moved", b"copy"):
+            raise CommandError(b"declare-directory takes moved or copy: " + shorten(what))
+        self.declare(what == b"copy")
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def join(self, session: Session, text: bytes) -> Deferred[None]:

@@ -92,8 +92,8 @@ class Databases:
         if not names:
             if session.identity.database is None:
                 raise CommandError(b"No database selected")
-            return self.snapshots.take_for_client([session.identity.database], reclaim == b"true")
-        return self.snapshots.take_for_client(all_named(self.catalogue, names), reclaim == b"true")
+            return self.snapshots.take_and_upload([session.identity.database], reclaim == b"true")
+        return self.snapshots.take_and_upload(all_named(self.catalogue, names), reclaim == b"true")
 
     @operation(Needs.ADMIN, waits=True, reads=False)
     def replicate_snapshot(self, session: Session, names: bytes, reclaim: bytes) -> Deferred[None]:
@@ -101,7 +101,7 @@ class Databases:
         command, which takes the same arguments in reverse order."""
         if reclaim not in (b"true", b"false"):
             raise CommandError(b"replicate-snapshot takes true or false: " + shorten(reclaim))
-        return self.snapshots.take_for_client(all_named(self.catalogue, names), reclaim == b"true")
+        return self.snapshots.take_and_upload(all_named(self.catalogue, names), reclaim == b"true")
 
     def _refuse_existing(self, name: bytes) -> None:
         if name in self.catalogue.by_name:

@@ -53,8 +53,11 @@ class StatusOperations:
         replica_set = self.replica_set()
         oplog = self.journal.oplog
         obstacle = replica_set.obstacle()
+        view = replica_set.view()
+        # The warning of an unsettled copy already mentions its uploads.
+        upload_warnings = [] if view.unsettled else self.snapshots.warnings()
         return SetState(
-            view=replica_set.view(),
+            view=view,
             counters=counters,
             connections=self.counters.connections,
             log_bytes=oplog.size,
@@ -65,6 +68,7 @@ class StatusOperations:
             workers=self.workers(),
             memory_warning=self.catalogue.memory.warning,
             accounts_failing=self.counters.accounts_failing,
+            warnings=[*replica_set.warnings(), *upload_warnings],
         )
 
     @operation(Needs.ADMIN, reads=False)

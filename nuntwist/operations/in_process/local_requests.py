@@ -16,7 +16,6 @@ from nuntwist.database.database import TOKEN_KEY
 from nuntwist.errors import (
     NO_DATABASE,
     NO_SUCH_DATABASE,
-    NOT_CAUGHT_UP,
     NOT_RUNNING,
     CommandError,
     ErrorKind,
@@ -82,7 +81,7 @@ class LocalRequests(NodePart):
             raise CommandError(NOT_RUNNING)
         if database is None and call.operation != "create_db":
             is_starting = self.journal.staleness is Staleness.STARTING
-            raise CommandError(NOT_CAUGHT_UP if is_starting else NO_SUCH_DATABASE)
+            raise CommandError(self.journal.stale_error if is_starting else NO_SUCH_DATABASE)
         caller = name, charged_address, job_run
         session = self._sessions.get(caller)
         if session is None:

@@ -303,6 +303,9 @@ class SetView:
     :ivar last: the log index of this node's last entry.
     :ivar stopped: why this node has stopped replicating or taking part in the replica set; normally
         None.
+    :ivar unsettled: whether the data directory was copied or moved, and has yet to be declared.
+    :ivar restored_from: the time of the snapshots from which the data was last restored, in ISO
+        8601; None if it never was.
     """
 
     set_id: str
@@ -314,6 +317,8 @@ class SetView:
     last: int
     stopped: str | None
     replicas: Sequence[ReplicaView]
+    unsettled: bool = False
+    restored_from: str | None = None
 
 
 class WorkerView(NamedTuple):
@@ -342,6 +347,7 @@ class SetState(NamedTuple):
     :ivar workers: the worker processes of this node.
     :ivar memory_warning: says that the data is near its memory limit, or at it; otherwise None.
     :ivar accounts_failing: whether the node runs an accounts server that does not respond.
+    :ivar warnings: what else needs an operator, each with advice.
     """
 
     view: SetView
@@ -355,6 +361,7 @@ class SetState(NamedTuple):
     workers: Sequence[WorkerView]
     memory_warning: str | None
     accounts_failing: bool
+    warnings: Sequence[str]
 
 
 class Metrics(NamedTuple):

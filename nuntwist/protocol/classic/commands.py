@@ -345,6 +345,10 @@ TABLE: tuple[ClassicCommand, ...] = (
         "Sets how current the reads of this connection must be: local or linearizable.",
     ),
     command("full-sync", "Replaces the state of this node, a secondary, with that of its primary."),
+    command(
+        "declare-directory WHAT",
+        "Tells a node with a copied data directory what that is: moved, or a copy.",
+    ),
     command("join ADDRESS", "Adds the node at an address to the replica set.", cluster=True),
     command("leave ADDRESS", "Removes a member from the replica set.", cluster=True),
     _ignored("replicate-join [NODE]"),

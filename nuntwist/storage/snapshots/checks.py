@@ -208,7 +208,8 @@ class SnapshotChecks(Timer):
         )
 
     def _bucket(self) -> Prefix | None:
-        return None if self._storage.copy is None else self._storage.copy.target
+        copy = self._storage.copy
+        return None if copy is None or copy.suspended else copy.target
 
     def _last_verified(self) -> int:
         with suppress(OSError, ValueError), self._storage.files.open_read(VERIFIED) as file:

@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from twisted.internet.defer import Deferred, DeferredList, DeferredLock, fail, succeed
 from twisted.logger import Logger
@@ -58,6 +58,9 @@ from nuntwist.storage.snapshots.contents import (
     write_base,
 )
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
+
+if TYPE_CHECKING:
+    from nuntwist.storage.snapshots.stores.s3 import BucketCopy
 
 _T = TypeVar("_T")
 MAX_DELTAS = 1_000
@@ -105,6 +108,17 @@ class Snapshotter(NodePart):
             oplog = self._journal.oplog
             self.checks = SnapshotChecks(self._storage, oplog, self._counters, self._clock)
 
+    @property
+    def bucket(self) -> BucketCopy | None:
+        """The copy of the snapshots in S3; None if there is none."""
+        return self._storage.copy if isinstance(self._storage, DiskStorage) else None
+
+    def warnings(self) -> list[str]:
+        """Say why the snapshots are not uploaded, if that needs an operator."""
+        bucket = self.bucket
+        reason = bucket and (bucket.suspended or bucket.conflict)
+        return [f"snapshots are not uploaded: {reason}"] if reason else []
+
     # -- starting a round --------------------------------------------------------------------
 
     def take(self, databases: Sequence[StoredDatabase], whole: bool = False) -> Deferred[None]:
@@ -137,6 +151,16 @@ class Snapshotter(NodePart):
         stalled.addCallbacks(lambda _: finish(Failure(CommandError(UNCOMMITTED))), lambda _: None)
         self.take(databases, whole).addBoth(finish)
         return response
+
+    def take_and_upload(self, databases: Sequence[StoredDatabase], whole: bool) -> Deferred[None]:
+        """Like :meth:`take_for_client`, but also fail if the uploads to S3 are suspended."""
+
+        def check_upload(_: None) -> None:
+            if self.bucket is not None and self.bucket.suspended:
+                reason = f"the snapshots are on the disk, but not in S3: {self.bucket.suspended}"
+                raise CommandError(storage_unavailable(reason))
+
+        return self.take_for_client(databases, whole).addCallback(check_upload)
 
     def take_changed(self) -> Deferred[None]:
         """Take a snapshot of ``$admin`` and of every database that has changed since its last one.
@@ -240,6 +264,7 @@ class Snapshotter(NodePart):
     def _failed(self, reason: Failure) -> None:
         error = reason.value
         self._counters.snapshots_failed += 1
+        self._counters.prefix_taken = bool(self.bucket and self.bucket.conflict)
         reason.trap(StorageUnavailable)
         if isinstance(error, NotCommitted):
             self._logger.warn(
@@ -267,6 +292,7 @@ class Snapshotter(NodePart):
             await self.checks.repair(self._write_bases)
         await self._storage.finish_round()
         self._counters.snapshots_taken += 1
+        self._counters.prefix_taken = False
         self._counters.snapshot_seconds = self._scheduler.seconds() - began
         self._counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
 
@@ -343,7 +369,7 @@ class Snapshotter(NodePart):
             name=database.name,
             strategy=database.strategy,
             index=self._journal.index,
-            epoch=self._journal.epoch,
+            epoch=self._journal.oplog.epoch_at(self._journal.index) or self._journal.epoch,
             stamp=self._journal.stamps.catch_up(),
             databases=names,
         )

@@ -48,6 +48,7 @@ def test_the_overview_shows_the_load_and_the_members(console: Console, tmp_path:
         expect(rows.filter(has_text=nodes.addresses[other])).to_contain_text("Not reached")
         nodes.kill((other + 1) % 3)
         expect(page.get_by_role("alert").first).to_contain_text("no primary")
+        expect(page.get_by_text("Permanent loss of a majority").first).to_be_visible()
         check_accessible(page)
 
 

@@ -16,6 +16,7 @@ import pytest
 
 from tests.support.browsers.domain import Mail, served
 from tests.support.cases import CAMPAIGN
+from tests.support.documents import ROOT, blocks
 from tests.support.processes.harness import LIMIT, Process, wait_until
 from tests.support.processes.instances import Served, nun_db
 from tests.support.processes.ports import free_ports
@@ -24,6 +25,7 @@ from tests.support.servers import nats
 from tests.support.servers.postgresql import Postgres, program, url_of
 from tests.support.servers.s3 import BUCKET, KEY_ID, SECRET, WEED, Seaweed, objects_under
 
+GUIDE = blocks(ROOT / "docs/operations/staging.md", "sh")
 ADVICE = "backup-app on the original, and restore-app under a new NUN_SET_NAME"
 UNREADY = "this node's engine lacks commits of the primary"
 in_campaign = pytest.mark.skipif(not CAMPAIGN, reason="`make campaign` runs this row")
@@ -126,10 +128,19 @@ def change_and_purge(copy: Served) -> Served:
 
 
 def by_backup(original: Original) -> Served:
-    backup = original.directory / "backup"
+    backup = original.directory / "for-staging"
     succeed("backup-app", backup, **original.instance.variables)
-    succeed("restore-app", backup, **original.settings, NUN_SET_NAME="staging")
-    return change_and_purge(original.serve("copy", NUN_SET_NAME="staging").ready())
+    (replace_secret,) = (block for block in GUIDE if "zipfile" in block)
+    subprocess.run(["bash", "-ec", replace_secret], cwd=original.directory, check=True)
+    succeed("restore-app", "--force", backup, **original.settings, NUN_SET_NAME="staging")
+    copy = original.serve("copy", NUN_SET_NAME="staging").ready()
+    tester = Visitor(copy.port)
+    tester.sign_in()
+    assert tester.photo() == "sunrise"
+    read = "--timeout=3", "get", "-d", "app", "--token", tester.token, "photo"
+    assert run_at(copy, *read)[0] == 0
+    assert run_at(original.instance, *read)[0] == 1
+    return change_and_purge(copy)
 
 
 def by_oplog_recover(original: Original) -> Served:

@@ -89,6 +89,10 @@ def test_a_node_stores_snapshots_through_a_storage_plugin_and_restores_from_them
         with node.select("d") as client:
             assert client.ask("get k") == [b"value kept\n", OK]
         no_trace_of_trouble(node.log)
+    status, _, output = run_to_end(cwd=tmp_path, NUN_DBS_DIR=str(node.data))
+    assert status == 1
+    assert "NUN_STORAGE_STRATEGY is disk" in output
+    assert "set it to other-disk again" in output
     del variables["OTHER_DISK"]
     status, _, output = run_to_end(cwd=tmp_path, **variables)
     assert status == 1

@@ -146,7 +146,9 @@ def shop(node: Process) -> Shop:
 
 
 def test_each_runbook_has_a_test() -> None:
-    assert {"test_" + title.lower().replace(" ", "_") for title in RUNBOOKS} <= globals().keys()
+    # test_disasters.py has the runbook that needs a replica set.
+    titles = RUNBOOKS.keys() - {"All disks are lost"}
+    assert {"test_" + title.lower().replace(" ", "_") for title in titles} <= globals().keys()
 
 
 def test_bring_back_removed_keys(shop: Shop) -> None:

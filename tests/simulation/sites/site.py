@@ -63,6 +63,8 @@ class Site:
         """Start a node, unless it is running or stopping."""
         if not node.running and not node.stopping:
             node.start()
+            if node.node.replica_set.view().unsettled:
+                node.node.declare(False)
             self.on_start(node)
 
     def primary(self) -> SimulatedNode | None:

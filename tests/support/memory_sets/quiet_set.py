@@ -115,4 +115,5 @@ class QuietSet:
 
     def ask(self, place: int, *commands: str) -> list[str]:
         """Run commands on a node as the admin, advancing the clock, and return their responses."""
-        return ask(self.network, address_of(place), (f"auth {USER} {PASSWORD}", *commands))[1:]
+        address = self.nodes[place].address
+        return ask(self.network, address, (f"auth {USER} {PASSWORD}", *commands))[1:]

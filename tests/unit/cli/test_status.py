@@ -10,6 +10,8 @@ import pytest
 from nuntwist.base.limits import Limits
 from nuntwist.cli.admin import members, without_writes
 from nuntwist.protocol.calls.results import WorkerView
+from nuntwist.testing import MemoryNode
+from tests.support.memory_nodes.memory_client import MemoryDriver, memory_admin
 from tests.support.memory_sets.memory_set import MemorySet
 
 
@@ -64,7 +66,9 @@ def test_members_that_are_down_and_a_missing_primary_are_problems(three: MemoryS
     three.kill(1)
     three.run(3.0)
     problems = column(rows(three, 2), "problem")
-    assert problems == ["not connected", "no primary is known", "not connected"]
+    assert problems[0] == problems[2] == "not connected"
+    assert problems[1].startswith("no primary is known; no majority")
+    assert "Permanent loss of a majority" in problems[1]
 
 
 @pytest.mark.parametrize(
@@ -83,3 +87,19 @@ def test_data_near_the_memory_limit_is_a_problem_but_no_failure(size: int, effec
     assert effect in primary
     assert (secondary, older_release) == (primary, None)
     assert not without_writes(reports)
+
+
+def test_the_status_is_asked_again_if_the_node_ends_the_session(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    node = MemoryNode()
+    send = MemoryDriver.send
+
+    def end_session_and_send(driver: MemoryDriver, message: bytes) -> None:
+        if b"cluster-state" in message:
+            monkeypatch.undo()
+            node.node.state.end_json_watches()
+        send(driver, message)
+
+    monkeypatch.setattr(MemoryDriver, "send", end_session_and_send)
+    assert memory_admin(node).status()["state"] == "primary"

@@ -86,7 +86,7 @@ class Voter:
         found = {node for node, progress in self.peers.progress.items() if progress.incomplete}
         return found | {self.peers.me} if self.identity.hard_state.incomplete else found
 
-    def save(self, **changes: int | bool) -> None:
+    def save(self, **changes: object) -> None:
         """Write changed fields of ``HardState`` to disk; call ``on_failed`` if that fails."""
         try:
             self.identity.save(**changes)

@@ -10,5 +10,7 @@ adds and removes members).
 
 - ``log_integrity``: a member whose log may lack acknowledged entries neither votes nor counts until
   it has them again.
+- ``restoration``: nodes that have only snapshots form a new replica set.
+- ``outsiders``: reports connected nodes that stay outside this replica set, with advice.
 - ``peers``: the replica set as one node knows it, with one connection to each other node.
 """

@@ -17,7 +17,8 @@ Among several nodes without a replica set, the node with the most complete log c
 equal logs the node that was started first; the others join. No replica set is created while a
 configured address accepts connections but does not complete the handshake: that process hangs or
 refuses this node, and may belong to one. A member that has lost its log and snapshots waits for its
-former replica set.
+former replica set. A node that has only snapshots follows stricter rules
+(:mod:`nuntwist.cluster.bully.membership.restoration`).
 
 The list of members also names the nodes that an operator has removed. A member that was down at its
 removal learns of it from the reply to its ``JoinRequest``, and stays out until the command ``join``
@@ -30,6 +31,7 @@ A reader finds its replica set and the list of members in the same way, but is n
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
@@ -46,9 +48,13 @@ from nuntwist.cluster.bully.membership.members import (
     Membership,
     decode_members,
     gives_way,
+    own_members,
     standing,
 )
+from nuntwist.cluster.bully.membership.outsiders import Outsiders
+from nuntwist.cluster.bully.membership.restoration import Restoration, time_text, would_be_lost
 from nuntwist.cluster.bully.replication.primary import Primary
+from nuntwist.cluster.hard_state import RestoredData
 from nuntwist.cluster.replica import Replica
 
 ASK_SECONDS: Final = 0.5
@@ -74,6 +80,8 @@ class Discovery:
     """Finds the replica set of a node, and keeps the list of its members.
 
     :param set_changed: called when the node changes to another replica set, or leaves its own.
+    :param restored: describes the snapshots from which the node has started; None if it has not.
+    :ivar outsiders: the connected nodes that stay outside this node's replica set.
     :ivar invited: the addresses of nodes that an operator has invited with the command ``join``.
     """
 
@@ -86,6 +94,7 @@ class Discovery:
         primary: Primary,
         connector: Connector,
         set_changed: Callable[[], None],
+        restored: RestoredData | None,
     ) -> None:
         self._voter = voter
         self._peers = peers = voter.peers
@@ -99,8 +108,11 @@ class Discovery:
         self._sent_fields: tuple[Any, ...] = ()
         self._since = voter.started
         self._changed_at = 0
-        self._foreign: set[int] = set()
-        self._refused = 0
+        self._restored = restored
+        self._nominee = 0
+        self.outsiders = Outsiders(voter, replica)
+        # The addresses of the members, as another member has told them to this moved one.
+        self._told_addresses: set[str] = set()
         self._bucket_log = LogThrottle()
         self._plugins: dict[int, tuple[str, ...]] = {}
         waits = not peers.set_id and peers.options.others
@@ -111,19 +123,40 @@ class Discovery:
         peers.handlers[MemberList] = self._member_list_received
         peers.handlers[Invitation] = self._invited
 
+    def start(self) -> None:
+        """Complete the restoration of a node that starts alone."""
+        if self._restored is not None and self._peers.is_alone:
+            self._note_restoration(self._restored)
+            self._restored = None
+
     def addresses(self) -> list[str]:
         """The addresses that this node connects to."""
         peers = self._peers
-        members = {*peers.membership.members.values(), *peers.learners.values()}
+        members = {
+            *peers.membership.members.values(),
+            *peers.learners.values(),
+            *self._told_addresses,
+        }
+        if peers.options.uses_tls:
+            # The list may be from before TLS was turned on.
+            members = {address for address in members if address.startswith("tls:")}
         return sorted({*peers.options.others, *self.invited, *members} - {peers.options.address})
 
     def hello(self) -> Hello:
         """Build the ``Hello`` message, which announces this node's replica set, its role and the
         end of its log."""
         options = self._peers.options
-        last = self._replica.last
         return Hello(
-            *self._hello_fields(), last, options.plugins, options.is_reader, options.rule_settings
+            *self._hello_fields(),
+            position=self._replica.last,
+            plugins=options.plugins,
+            reader=options.is_reader,
+            rule_settings=options.rule_settings,
+            unsettled=self._voter.identity.hard_state.unsettled,
+            restored=self._restored,
+            refused=self._voter.identity.hard_state.refused,
+            nominee=self._nominee,
+            restored_from=self._voter.identity.hard_state.restored_from,
         )
 
     def _hello_fields(self) -> tuple[int, int, bool, bool, bool, bool, bool, bool, bool, int]:
@@ -144,7 +177,8 @@ class Discovery:
 
     def send_hello(self) -> None:
         """Send ``Hello`` to all nodes if any field but the end of the log has changed."""
-        fields = self._hello_fields()
+        state = self._voter.identity.hard_state
+        fields = self._hello_fields(), state.unsettled, state.refused, self._restored, self._nominee
         if fields != self._sent_fields:
             self._sent_fields = fields
             for connection in self._peers.connections.values():
@@ -155,6 +189,19 @@ class Discovery:
         self._peers.is_logged = is_logged
         self._since = since
         self._set_changed()
+
+    def start_over(self) -> None:
+        """Look for a replica set as a new node does, because this node was declared as a copy."""
+        self._restored = None
+        self._told_addresses.clear()
+        self.invited.clear()
+        self._return_to_own_set()
+
+    def _return_to_own_set(self) -> None:
+        peers = self._peers
+        self._due = peers.clock.seconds() + peers.options.timing.election_timeout
+        own = own_members(self._seen_members, self._voter.identity)
+        self._change_set(own, self._voter.started, True)
 
     # -- other nodes -------------------------------------------------------------------------
 
@@ -180,8 +227,58 @@ class Discovery:
         """Handle the ``Hello`` of a node from a different replica set. Only one of the two replica
         sets can remain, so decide whether this node must leave its own and join the other."""
         peers = self._peers
-        if hello.reader or hello.set_id in (0, peers.set_id, self._voter.identity.hard_state.left):
+        hard_state = self._voter.identity.hard_state
+        if hello.reader or hello.set_id == peers.set_id:
             return
+        if not hello.set_id:
+            if peers.set_id in hello.refused and (hard_state.formed or self._replica.holds_data):
+                self.outsiders.report(node, "has snapshots that this replica set lacks")
+            return
+        if hello.set_id in hard_state.original.set_ids:
+            self.outsiders.report(node, "is in the replica set of which this node is a copy")
+        elif self._restored is not None and not peers.is_member:
+            self._join_from_snapshots(node, hello)
+        elif hello.set_id != hard_state.left:
+            self._compare_sets(node, hello)
+
+    def _join_from_snapshots(self, node: int, hello: Hello) -> None:
+        # A node that is only joining does not prove that its replica set still exists.
+        if not hello.member or self._keeps_its_snapshots(node, hello):
+            return
+        if self._peers.set_id:
+            self._compare_sets(node, hello)
+        elif hello.formed or hello.holds_data or not self._replica.holds_data:
+            self._join(node, hello)
+
+    def check_primary(self, node: int, hello: Hello) -> None:
+        """Stop joining a replica set if its primary turns out to lack the snapshots here."""
+        if hello.serves and self._keeps_its_snapshots(node, hello):
+            self._return_to_own_set()
+
+    @property
+    def _has_only_snapshots(self) -> bool:
+        """Whether this is a restored node that has received no data from a primary."""
+        is_saved = self._replica.catalogue.admin.saved_index == self._replica.last.index
+        return self._restored is not None and is_saved and not self._voter.oplog.count
+
+    def _keeps_its_snapshots(self, node: int, hello: Hello) -> bool:
+        """Whether this restored node refuses to join a replica set that lacks its data."""
+        restored = self._restored
+        if restored is None or not (self._has_only_snapshots and self._replica.holds_data):
+            return False
+        refused = self._voter.identity.hard_state.refused
+        is_refused = hello.set_id in refused
+        # Any other node than the primary may just lag behind.
+        if not is_refused and not (hello.serves and would_be_lost(restored, hello)):
+            return False
+        # Store the refusal, because the log of that replica set will grow.
+        self._voter.save(refused=refused | {hello.set_id})
+        if hello.formed or hello.holds_data:
+            self.outsiders.report(node, "has a replica set that lacks the snapshots here")
+        return True
+
+    def _compare_sets(self, node: int, hello: Hello) -> None:
+        peers = self._peers
         # Represent this replica set by its highest-ranking node, not by this node. A node that is
         # still joining ranks below the nodes of both replica sets, so by its own rank it would
         # switch back and forth between them.
@@ -192,14 +289,8 @@ class Discovery:
             is_given_up = None if hello.formed else False
         if is_given_up:
             self._join(node, hello)
-        elif is_given_up is None and node not in self._foreign:
-            self._foreign.add(node)
-            self._logger.error(
-                "the node at {address} belongs to another replica set, so its messages are ignored."
-                " To make it join this one, stop it, move its data directory away, and start it"
-                " again",
-                address=peers.names(node),
-            )
+        elif is_given_up is None:
+            self.outsiders.report(node, "belongs to another replica set")
 
     def _keeps_its_data(self, node: int, hello: Hello) -> bool:
         """Whether this node refuses to join a replica set, because joining would replace its
@@ -211,6 +302,9 @@ class Discovery:
         """
         if not self._replica.holds_data or self._peers.options.is_reader:
             return False
+        if self._has_only_snapshots:
+            # ``_keeps_its_snapshots`` decides.
+            return False
         if not hello.holds_data and (hello.formed or not self._voter.election.eligible):
             if not hello.serves:
                 # Refuse for now, but store nothing. The sender is not the primary, so it may only
@@ -218,15 +312,14 @@ class Discovery:
                 return True
             self._voter.save(own_data=True)
         keeps = self._voter.identity.hard_state.own_data
-        if keeps and hello.set_id != self._refused:
-            self._refused = hello.set_id
-            self._logger.error(
-                "the replica set of {address} would replace the databases of this node, so it does"
-                " not join, and its clients see other data. To keep this data, stop the other"
-                " nodes, move their data directories away and start them again (NUN_ELECTION must"
-                " allow this node to be primary); to discard it, do that with this node",
-                address=self._peers.names(node),
+        if keeps and hello.serves:
+            finding = (
+                "has a replica set that would replace the databases of this node, so this node"
+                " does not join, and its clients see other data"
             )
+            if not self._voter.election.eligible:
+                finding += " (to keep them, NUN_ELECTION must allow this node to be primary)"
+            self.outsiders.report(node, finding)
         return keeps
 
     def disconnected(self) -> None:
@@ -234,14 +327,22 @@ class Discovery:
         disappeared."""
         peers = self._peers
         joins = peers.set_id and not peers.is_logged and peers.me not in peers.members
-        if joins and not peers.connected - peers.readers:
-            self._due = peers.clock.seconds() + peers.options.timing.election_timeout
-            self._change_set(decode_members(self._seen_members), self._voter.started, True)
+        others = peers.connected - peers.readers
+        if self._restored is not None:
+            # Restored nodes must not keep each other in a replica set that has no member left.
+            others = {node for node in others if peers.hellos[node].member}
+        if joins and not others:
+            self._return_to_own_set()
 
     def _join(self, node: int, hello: Hello) -> None:
         if self._keeps_its_data(node, hello):
             return
-        self._voter.save(own_data=False)
+        self._voter.save(own_data=False, restored_from=hello.restored_from)
+        hard_state = self._voter.identity.hard_state
+        if hello.unsettled and not (hard_state.unsettled or hard_state.reader):
+            # Otherwise this node would run the links of a copy when it becomes primary. Its prefix
+            # is its own, and no tie to an original.
+            self._voter.save(unsettled=True, prefix="")
         if self._peers.failed is not None:
             return
         self._logger.info(
@@ -251,6 +352,11 @@ class Discovery:
             if self._replica.holds_data
             else "",
         )
+        if hello.restored_from and self._restored and self._restored.set_id != hello.set_id:
+            self._note_restoration(hello.restored_from)
+        if self._peers.options.is_reader:
+            # No new list will name a reader, so one from its snapshots must be read again.
+            self._seen_members = None
         self._due = self._peers.clock.seconds()
         self._change_set(Membership(hello.set_id), hello.since, False)
 
@@ -262,6 +368,7 @@ class Discovery:
             self._due = peers.clock.seconds()
             hello = peers.hellos.get(node)
             if not peers.set_id and hello is not None and hello.set_id == message.set_id:
+                self._restored = None
                 self._join(node, hello)
 
     def lacks_bucket(self, node: int) -> bool:
@@ -274,7 +381,9 @@ class Discovery:
         changes = self._primary.changes
         if changes is not None or peers.is_member:
             # The sender may know only this node, and needs the address of the primary.
-            peers.send(node, MemberList(peers.number, peers.membership.encode()))
+            addresses = {member: peers.address_of(member) for member in peers.members}
+            current = replace(peers.membership, members=addresses)
+            peers.send(node, MemberList(peers.number, current.encode()))
         if changes is not None and node in changes.membership.removed:
             return
         # A request from an existing member means that it has lost its log, and with it the list of
@@ -300,6 +409,9 @@ class Discovery:
         if announced.set_id != peers.set_id:
             return
         if peers.is_member:
+            if peers.has_moved:
+                self._told_addresses = set(announced.members.values())
+                self.connector.connect()
             is_current = message.epoch_number >= self._voter.identity.epoch.number
             is_from_primary = peers.hellos[node].serves and is_current
             if peers.me not in announced.removed or not is_from_primary or peers.primary:
@@ -319,7 +431,7 @@ class Discovery:
     @property
     def has_new_members(self) -> bool:
         """Whether the log has a list of members that :meth:`update` has not seen."""
-        return self._replica.members != self._seen_members
+        return self._replica.members != self._seen_members and not self._peers.is_alone
 
     def update(self) -> None:
         """Apply a new list of members from the log, and create or ask to join a replica set when it
@@ -346,8 +458,11 @@ class Discovery:
             return
         peers.membership = announced
         self._changed_at = self._replica.last.index
+        if not peers.has_moved:
+            self._told_addresses.clear()
         self.connector.connect()
         if peers.is_member:
+            self._restored = None
             self._voter.save(left=0)
         elif was_member and is_later:
             self._logger.warn("this node was removed from its replica set")
@@ -372,6 +487,8 @@ class Discovery:
         """Create a replica set, or ask to join one."""
         peers = self._peers
         now = self._peers.clock.seconds()
+        restoration = self.restoration()
+        self._nominee = 0 if restoration is None else restoration.nominee()
         if peers.set_id or peers.members:
             self._due = now + ASK_SECONDS
             if peers.primary is None or not (peers.is_member or peers.options.is_reader):
@@ -387,6 +504,26 @@ class Discovery:
             )
             peers.membership = members
             peers.is_logged = False
+            if self._restored is not None:
+                self._note_restoration(self._restored)
+
+    def restoration(self) -> Restoration | None:
+        """Evaluate whether restored nodes may create a replica set; None if there are none."""
+        peers = self._peers
+        everyone = {peers.me: self.hello(), **peers.hellos}
+        hellos = {node: hello for node, hello in everyone.items() if not hello.reader}
+        if not any(hello.restored for hello in hellos.values()):
+            return None
+        absent = [other for other in peers.options.others if not self.connector.is_alias(other)]
+        absent += map(peers.address_of, peers.connections.keys() - peers.hellos.keys())
+        return Restoration(peers, hellos, absent)
+
+    def _note_restoration(self, snapshots: RestoredData) -> None:
+        self._voter.save(restored_from=snapshots)
+        self._logger.warn(
+            "the data is restored from the snapshots of {time}, and lacks all later writes",
+            time=time_text(snapshots.time),
+        )
 
     def _is_first(self) -> bool:
         """Whether this node should create the replica set: it reaches enough nodes, and ranks
@@ -395,6 +532,9 @@ class Discovery:
         options = self._peers.options
         needed = options.size // 2 + 1 if options.quorum == "majority" else 1
         mine = self.hello()
+        restoration = self.restoration()
+        if restoration is not None and (mine.restored or not mine.holds_data):
+            return restoration.may_create()
         others = [_rank(hello, node) for node, hello in peers.hellos.items() if _may_create(hello)]
         is_best = all(rank < _rank(mine, peers.me) for rank in others)
         reached = 1 + len(peers.hellos) - len(peers.readers)
@@ -405,15 +545,15 @@ class Discovery:
         # A member also asks to join if the current primary does not know it. That happens if the
         # previous primary failed before the entry that added this member was replicated.
         is_served = any(peers.hellos[node].serves for node in peers.connected)
-        if self._voter.identity.hard_state.left != peers.set_id and (
-            is_served or not peers.is_member
-        ):
+        # A member that has moved asks for the addresses of the others, which may have moved too.
+        has_reason = is_served or not peers.is_member or peers.has_moved
+        if has_reason and self._voter.identity.hard_state.left != peers.set_id:
             for node in peers.connected:
                 peers.send(node, JoinRequest(peers.number, peers.set_id))
 
 
 def _may_create(hello: Hello) -> bool:
-    return hello.eligible and not hello.set_id
+    return hello.eligible and not hello.set_id and hello.restored is None
 
 
 def _rank(hello: Hello, node: int) -> tuple[int, int, int]:

@@ -63,6 +63,18 @@ class MemberChanges:
             self.membership = self.membership.readmitted(node)
             self.changed_at = self._configure(self.membership.encode())
 
+    def move(self, node: int, address: str, committed: int) -> None:
+        """Store the new address of a member. This does nothing while another change is uncommitted,
+        so the caller must repeat it."""
+        if committed >= self.changed_at:
+            _logger.info(
+                "the member at {before} has moved to {address}",
+                before=in_short(self.membership.members[node]),
+                address=in_short(address),
+            )
+            self.membership = self.membership.joined(node, address)
+            self.changed_at = self._configure(self.membership.encode())
+
     def next(self, committed: int, ready: Mapping[int, str], following: Container[int]) -> None:
         """Add or remove one member, if such a change is waiting and the previous change is
         committed.

@@ -35,6 +35,7 @@ from typing import Annotated, Final
 from msgspec import Meta, MsgspecError, Struct, json
 
 from nuntwist.base.log_entry import Position
+from nuntwist.cluster.hard_state import NodeIdentity, RestoredData
 from nuntwist.cluster.peers.frames import PeerMessage
 
 MAX_MEMBERS: Final = 32
@@ -64,6 +65,11 @@ class Hello(PeerMessage):
     :ivar reader: whether it is a reader, which never becomes a member.
     :ivar rule_settings: the names of the settings in access rules that the sender supports and that
         release 1.1.0 did not have.
+    :ivar unsettled: whether the sender may be a copy (:mod:`nuntwist.server.copies`).
+    :ivar restored: the snapshots from which it has started, until it is a member.
+    :ivar refused: the ids of the replica sets that lack those snapshots.
+    :ivar nominee: the id of the node that may create a replica set from snapshots; 0 for none.
+    :ivar restored_from: the snapshots from which its replica set was created, if any.
     """
 
     set_id: int
@@ -79,6 +85,11 @@ class Hello(PeerMessage):
     plugins: tuple[str, ...] = ()
     reader: bool = False
     rule_settings: tuple[str, ...] = ()
+    unsettled: bool = False
+    restored: RestoredData | None = None
+    refused: frozenset[int] = frozenset()
+    nominee: int = 0
+    restored_from: RestoredData | None = None
 
 
 class JoinRequest(PeerMessage):
@@ -142,7 +153,7 @@ class Membership:
         return json.encode(_Stored(f"{self.set_id:016x}", members, removed))
 
     def joined(self, node: int, address: str) -> Membership:
-        """The list with one more member."""
+        """The list with one more member, or with a new address for a member."""
         return replace(self.readmitted(node), members={**self.members, node: address})
 
     def left(self, node: int) -> Membership:
@@ -173,6 +184,18 @@ def decode_members(value: bytes | None) -> Membership:
     members = {int(node, 16): address for node, address in saved.members.items()}
     removed = tuple(int(node, 16) for node in saved.removed)
     return Membership() if 0 in members else Membership(int(saved.set, 16), members, removed)
+
+
+def own_members(value: bytes | None, identity: NodeIdentity) -> Membership:
+    """Decode a stored list of members, unless this node has never belonged to that replica set.
+
+    Such a list has come with the snapshots or the directory of another node. Dialling its addresses
+    would let a staging copy join production.
+    """
+    listed = decode_members(value)
+    is_named = identity.node_id in (*listed.members, *listed.removed)
+    is_known = listed.set_id in (identity.hard_state.formed, identity.hard_state.left)
+    return listed if is_named or is_known else Membership()
 
 
 def gives_way(mine: Hello, theirs: Hello) -> bool | None:

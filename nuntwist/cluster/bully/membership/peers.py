@@ -17,6 +17,7 @@ class BullyPeers(Peers):
     :param membership: the members; its ``set_id`` is 0 while there is no replica set.
     :ivar is_logged: whether ``membership`` comes from this node's log. It is False while the node
         is still joining or creating a replica set.
+    :ivar is_isolated: whether this node connects to no other, because it may be a copy of a member.
     :ivar hellos: the last ``Hello`` of each connected node, which may be of another replica set.
     :ivar progress: what this node, as the primary, knows of each secondary.
     """
@@ -32,6 +33,7 @@ class BullyPeers(Peers):
         super().__init__(me, options, clock, on_in_sync)
         self.membership = membership.joined(me, options.address) if self.is_alone else membership
         self.is_logged = True
+        self.is_isolated = False
         self.hellos: dict[int, Hello] = {}
         self.progress: defaultdict[int, Progress] = defaultdict(Progress)
 
@@ -49,6 +51,19 @@ class BullyPeers(Peers):
     def is_member(self) -> bool:
         """Whether the member list in this node's own log includes this node."""
         return self.is_logged and self.me in self.membership.members
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether there is a list of members, and it lacks this node's current address."""
+        return bool(self.members) and self.membership.members.get(self.me) != self.options.address
+
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether this node knows no primary, and reaches too few members to elect one."""
+        if self.primary is not None or not self.members:
+            return False
+        reached = self.members & {self.me, *self.connected}
+        return len(reached) <= len(self.members) // 2
 
     @property
     def connected(self) -> set[int]:

@@ -111,6 +111,9 @@ class Primary:
         if not peers.is_logged or membership.members.get(peers.me, address) != address:
             membership = membership.joined(peers.me, address)
             replica.configure(membership.encode())
+        elif peers.is_alone and replica.members and self._voter.can_write:
+            # The list is that of the replica set from whose data this node has started.
+            replica.configure(None)
         self._warn_without_majority()
         self.committed = 0
         self.changes = MemberChanges(membership, self._begins, replica.configure)
@@ -170,9 +173,23 @@ class Primary:
             if progress[node].has_caught_up and not progress[node].incomplete
         }
         if ready or self.changes.leaving:
+            # A learner replaces the member at its address, so the addresses must be current.
+            self.update_addresses()
             self.changes.next(self.committed, ready, {self._peers.me, *self.streams})
             for node in ready.keys() & self.changes.membership.members.keys():
                 progress[node].learns = False
+
+    def update_addresses(self) -> None:
+        """Store the address that a member announces, unless two processes claim its node id."""
+        changes = self.changes
+        peers = self._peers
+        if changes is None or peers.is_alone:
+            return
+        for node in sorted(peers.connected & changes.membership.members.keys()):
+            address = peers.address_of(node)
+            has_moved = address != changes.membership.members[node]
+            if has_moved and self._voter.can_write and not peers.connections.is_contested(node):
+                changes.move(node, address, self.committed)
 
     def successor(self) -> tuple[int, int] | None:
         """The member that should be the next primary, and how many entries it lacks.

@@ -29,12 +29,15 @@ class StorageSetup:
     :ivar files: the data directory.
     :ivar in_thread: runs a function in a thread and returns a Deferred of its result.
     :ivar is_new: whether the node has never had data.
+    :ivar may_be_copy: whether the data directory may be a copy of that of another node, whose
+        remote snapshots the storage must not change.
     """
 
     config: NodeConfig
     files: Files
     in_thread: InThread
     is_new: bool
+    may_be_copy: bool = False
 
 
 def make_storage(setup: StorageSetup) -> IStorage:
@@ -81,4 +84,5 @@ def make_copy(setup: StorageSetup) -> BucketCopy:
         source=other if config.read_strategy == S3 else None,
         target=own if config.write_strategy == S3 else None,
         inflight=inflight,
+        may_be_copy=setup.may_be_copy,
     )

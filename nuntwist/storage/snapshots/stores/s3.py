@@ -314,6 +314,11 @@ class BucketCopy:
     :param target: where snapshots are uploaded; None to upload nothing.
     :param inflight: how many requests may run at the same time.
     :param skipped: the names or ids of damaged databases, which are not downloaded.
+    :param may_be_copy: whether ``target`` may belong to the original of this node. That must not
+        prevent the start.
+    :ivar suspended: why nothing is uploaded; None if uploads are allowed.
+    :ivar conflict: says that ``target`` holds the snapshots of another node; None if it did not
+        when it was last read.
     """
 
     _logger = Logger()
@@ -324,6 +329,9 @@ class BucketCopy:
     target: Prefix | None
     inflight: int = 10
     skipped: Collection[str] = ()
+    may_be_copy: bool = False
+    suspended: str | None = None
+    conflict: str | None = None
     _known: set[str] = field(default_factory=set)
     _stored: str = ""
     _tag: str | None = None
@@ -350,7 +358,7 @@ class BucketCopy:
         try:
             if empty and self.source is not None:
                 self._download(self.source)
-            if self.target is not None:
+            if self.target is not None and not self.may_be_copy:
                 self._read(self.target)
         except StorageUnavailable as error:
             raise StartError(f"{error}.") from None
@@ -359,8 +367,23 @@ class BucketCopy:
                 f"Snapshots from S3 cannot be written to the data directory: {error.strerror}."
             ) from None
 
+    def suspend(self, reason: str | None) -> None:
+        """Stop using ``target``, for a reason that operators see; None resumes."""
+        self.suspended = reason
+
+    def forget_manifests(self) -> None:
+        """Treat each manifest that this data directory knows as that of another node."""
+        self._known = set()
+        self._is_owner = False
+        self._there = None
+
     def _download(self, source: Prefix) -> None:
         found = source.get(MANIFEST)
+        if found is None and self.is_new and source is not self.target:
+            self._logger.warn(
+                "{place} has no snapshots, so this node starts empty; check NUN_S3_READ_PREFIX",
+                place=source.uri(),
+            )
         if found is None or not (self.is_new or _hash(found[0]) in self._known):
             return
         snapshots = _without(decode(found[0], source.uri(MANIFEST)), self.skipped)
@@ -416,11 +439,14 @@ class BucketCopy:
             self._is_owner = is_own or (self._is_owner and _is_damaged(found[0]))
             if not self._is_owner:
                 self._there = None
-                raise StorageUnavailable(
+                self.conflict = (
                     f"the snapshots in {target.uri()} are not those of this data directory: another"
-                    " node writes there, or the directory is an old copy; choose another"
-                    " NUN_S3_PREFIX, or start with an empty data directory to continue from them"
+                    " node writes there, or the directory is an old copy. Each may have writes"
+                    " that the other lacks, so keep both: choose another NUN_S3_PREFIX, and see"
+                    ' "The prefix was taken" in docs/operations/s3.md'
                 )
+                raise StorageUnavailable(self.conflict)
+        self.conflict = None
         self._there = there
         return there
 
@@ -431,7 +457,7 @@ class BucketCopy:
         :raise StorageUnavailable: if the bucket cannot be read, or another node has written to it.
         """
         target = self.target
-        if target is None:
+        if target is None or self.suspended:
             return {}
         was_intact = self._stored in self._known
         there = self._read(target)
@@ -448,7 +474,7 @@ class BucketCopy:
         :param snapshots: the snapshots of all databases.
         :raise StorageUnavailable: if the upload failed; the previous copy is still complete.
         """
-        if self.target is None or not snapshots:
+        if self.target is None or self.suspended or not snapshots:
             return
         try:
             self._store(self.target, snapshots)

@@ -15,7 +15,7 @@ import { badge, card, clipped, counted, heading, notice, number, size } from "..
 /** @typedef {{replicas: Member[], primary: string | null, epoch: number, behind: number | null,
  *   log_bytes: number, log_failing: boolean, not_serving: string | null,
  *   obstacle: string | null, memory_warning: string | null, accounts_failing: boolean,
- *   stopped: string | null}} SetState */
+ *   stopped: string | null, warnings?: string[]}} SetState */
 /** @typedef {{name: string, direction: string, user: string, connected: boolean, lag: number,
  *   last_contact: number | null, problem: string | null}} Link */
 /** @typedef {{database: string, conflicts: number, links: Link[]}} Links */
@@ -118,6 +118,7 @@ function troubles({
   log_failing,
   memory_warning,
   accounts_failing,
+  warnings = [],
 }) {
   const disk = "The disk is full or broken, so writes fail. See the server log.";
   return [
@@ -127,6 +128,7 @@ function troubles({
     log_failing && notice("bad", disk),
     accounts_failing && notice("warn", "The accounts server of this node does not respond."),
     memory_warning && notice("warn", `On this node, ${memory_warning}.`),
+    ...warnings.map((warning) => notice("warn", `This node needs attention: ${warning}.`)),
   ];
 }
 

@@ -7,13 +7,16 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, execute
 
 from nuntwist import client, testing
 from nuntwist.app import App, Context, JobDatabase, Refused
 from nuntwist.errors import CommandError
 from nuntwist.jobs import oversight
+from nuntwist.server.copies import SIGNAL
 from nuntwist.server.node import Node
+from nuntwist.storage.oplog.log import FileOplog
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes import jobs
 from tests.support.memory_nodes.backups import backup, restore
@@ -288,6 +291,25 @@ def test_a_start_from_snapshots_alone_holds_jobs(
     snapshot(node)
     assert states(start(mailer, killed(files))) == ["held"]
     assert mailer.ids == []
+
+
+def test_a_second_start_from_snapshots_alone_holds_jobs(mailer: Mailer) -> None:
+    files = snapshots_with_a_job()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(testing, "Node", partial(Node, is_new=True))
+        # This node waits for its replica set, and never becomes primary.
+        testing.MemoryNode(FileOplog(files, 1), DiskStorage(files, execute), in_set=True)
+    assert states(start(mailer, killed(files))) == ["held"]
+
+
+def test_a_declared_copy_holds_jobs(mailer: Mailer) -> None:
+    files = SimulatedFiles()
+    order(start(Mailer(), files))
+    files = killed(files)
+    files.create(SIGNAL)
+    storage = DiskStorage(files, execute)
+    copy = testing.MemoryNode(FileOplog(files, 1), storage, files=files, plugins=[mailer.app])
+    assert states(copy) == ["held"]
 
 
 def test_a_failover_moves_committed_jobs_and_never_starts_others() -> None:

@@ -60,10 +60,11 @@ def test_a_copy_of_a_lone_node_is_refused(errors: list[str], at_once: bool) -> N
     assert len(errors) == 2
     assert any(f"already in use by {first.address}" in line for line in errors)
     assert any(f"{second.address} uses it, too" in line for line in errors)
-    assert all("move its data directory away and start it again" in line for line in errors)
+    # Neither node knows which is the copy, so neither may be told to discard its data.
+    assert all("Stop the copy" in line and "away" not in line for line in errors)
     set_.run(60.0)
     assert len(errors) == 2
-    # Follow the advice of the error message, and check that the node then joins.
+    # With an empty data directory, the node joins.
     second.crash()
     second.identity_files, second.disk = SimulatedFiles(), SimulatedFiles()
     second.lives, second.generation = 0, 1
@@ -92,7 +93,7 @@ def test_a_copy_of_a_running_member_is_refused(errors: list[str], they_meet: boo
     assert set_.primaries() == [1]
     if they_meet:
         first, second = sorted(errors)
-        assert first.startswith("node id 0000000000000003 is already in use by node-3:3014: this")
+        assert first.startswith("node id 0000000000000003 is already in use by node-3:3014, so")
         assert "is in use by node-3:3014, and node-4:3014 uses it, too" in second
     else:
         assert sum("by node-3:3014, and node-4:3014 uses it, too" in line for line in errors) == 2

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 from twisted.internet.defer import execute
-from twisted.logger import capturedLogs
+from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
@@ -70,7 +70,7 @@ def test_a_node_keeps_its_data_if_an_empty_node_is_named_as_the_only_primary() -
         nodes.start()
         nodes.run(10.0)
     assert nodes.ask(1, "use-db d t", "get k")[-1] == "value kept\nok \n"
-    assert sum("so it does not join" in event["log_format"] for event in events) == 1
+    assert sum("so this node does not join" in formatEvent(event) for event in events) == 1
 
 
 @pytest.mark.parametrize("has_data", [True, False])
@@ -106,7 +106,7 @@ def test_a_node_keeps_its_data_if_the_empty_nodes_of_its_new_replica_set_start_f
         nodes.run(5.0)
         nodes.ask(2, "create-db d t")
         nodes.run(2.0)
-    assert sum("so it does not join" in event["log_format"] for event in events) == 1
+    assert sum("so this node does not join" in formatEvent(event) for event in events) == 1
     nodes.nodes[1].crash()
     nodes.start(1)
     nodes.run(5.0)

@@ -14,37 +14,13 @@ from nuntwist.database.catalogue import STAGED
 from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
-from nuntwist.storage.snapshots.stores.s3 import BucketCopy, Prefix
+from nuntwist.storage.snapshots.stores.s3 import BucketCopy
 from nuntwist.testing import MemoryNode, MemoryOplog
 from tests.support.cases import seeds
 from tests.support.memory_nodes.backups import backup, restore
+from tests.support.memory_nodes.bucket import Bucket
 from tests.support.memory_nodes.held_threads import Threads
 from tests.support.memory_nodes.restarts import state
-
-
-class Bucket(Prefix):
-    """A bucket in memory, which records its objects after each request that changes them."""
-
-    def __init__(self, objects: dict[str, bytes]) -> None:
-        super().__init__(client=None, bucket="bucket", prefix="")
-        self.objects = objects
-        self.history: list[dict[str, bytes]] = []
-
-    def get(self, name: str) -> tuple[bytes, str] | None:
-        return (self.objects[name], "tag") if name in self.objects else None
-
-    def names(self) -> set[str]:
-        return self.objects.keys() - {"manifest"}
-
-    def put(self, name: str, file: Any, **condition: str) -> str:
-        self.objects[name] = file.read()
-        self.history.append(dict(self.objects))
-        return "tag"
-
-    def remove(self, names: Any) -> None:
-        for name in names:
-            del self.objects[name]
-        self.history.append(dict(self.objects))
 
 
 def start(bucket: Bucket, threads: Any = execute) -> MemoryNode:

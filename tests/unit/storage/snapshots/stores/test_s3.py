@@ -23,8 +23,10 @@ from botocore.exceptions import (
 from moto.server import ThreadedMotoServer
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 
+from nuntwist.base.log_entry import NO_EPOCH
 from nuntwist.cli import main
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
+from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.snapshots.checks import VERIFIED, VERIFY_SECONDS
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -555,3 +557,6 @@ def test_a_new_node_can_set_aside_a_database_of_a_damaged_bucket(
     storage.open()
     assert [found.name for found, _ in load(storage).values()] == [b"$admin", b"e"]
     assert storage.held[0].databases == ((2, b"e"),)
+    # A primary must send such a node all data, and not just continue its log.
+    monkeypatch.setattr("nuntwist.testing.Node", partial(Node, is_new=True))
+    assert MemoryNode(MemoryOplog(), storage).oplog.last.epoch == NO_EPOCH

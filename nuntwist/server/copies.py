@@ -1,0 +1,164 @@
+"""Keeps a node with a copied data directory from changing its original.
+
+A data directory has up to three *ties* to the world: the other members of its replica set, its S3
+prefix, and its linked sites. A copy has the same ties. :mod:`nuntwist.cluster.hard_state` detects a
+copy, but a directory that was moved file by file looks the same. So the node starts, and is
+*unsettled* until it learns which is the case::
+
+                 ┌─ declared as moved, or caught up with a settled primary ─▶ keeps its ties
+    unsettled ───┤
+                 └─ declared as a copy ─▶ gets a new id, and never uses those ties
+
+An unsettled node suspends its uploads and its links. If it is a member, and has another address
+than its replica set knows, it also connects to no node (``BullyPeers.is_isolated``).
+
+A clone of a whole disk is not detected. An operator declares it by the file ``copy.signal``.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import chain
+from typing import Final
+
+from twisted.logger import Logger
+
+from nuntwist.base.log_entry import KEY, VALUE
+from nuntwist.cluster.bully.membership.members import decode_members, own_members
+from nuntwist.cluster.hard_state import UNSETTLED, NodeIdentity, Ties
+from nuntwist.cluster.replica import Replica
+from nuntwist.config import NodeConfig
+from nuntwist.database.link_state import SITE_KEY
+from nuntwist.errors import CommandError, StartError, storage_unavailable
+from nuntwist.server.node import Node
+from nuntwist.storage.data_directory import Files
+from nuntwist.storage.snapshots.stores.manifest import KNOWN
+
+SIGNAL: Final = "copy.signal"
+"""The file that declares a data directory as a copy. The next start removes it."""
+SUSPENDED: Final = "the data directory was copied or moved; run nun-db declare on that node"
+NOT_UNSETTLED: Final = (
+    b"this node has nothing to declare: its data directory is not known as a copy, has no ties to"
+    b" its original, or is declared already. For a clone of a whole disk, stop the clone, and"
+    b" create the file copy.signal in its data directory"
+)
+
+_logger = Logger()
+
+
+def may_share_prefix(config: NodeConfig, identity: NodeIdentity, files: Files) -> bool:
+    """Whether the node may be a copy that is configured with the S3 prefix of its original.
+
+    :raise StartError: if the directory is declared as a copy, but the node cannot be one.
+    """
+    names = files.names()
+    if SIGNAL in names and (config.oplog_url or config.role == "reader"):
+        raise StartError(
+            f"The data directory has the file {SIGNAL}, but a reader or a node with NUN_OPLOG would"
+            " join its original: make the copy from a backup (docs/operations/staging.md)."
+        )
+    state = identity.hard_state
+    has_never_uploaded = state.original != Ties() and KNOWN not in names
+    return state.unsettled or SIGNAL in names or has_never_uploaded
+
+
+class CopyGuard:
+    """Suspends and drops the ties of a copied data directory.
+
+    :param node: has recovered its state, but has not joined its replica set yet.
+    :param files: the data directory.
+    :raise OSError: if the data directory cannot be written.
+    """
+
+    def __init__(self, node: Node, replica: Replica, identity: NodeIdentity, files: Files) -> None:
+        self._node = node
+        self._replica = replica
+        self._identity = identity
+        self._files = files
+        self._bucket = node.snapshots.bucket
+        if SIGNAL in files.names():
+            self._become_copy()
+            files.remove(SIGNAL)
+        elif identity.hard_state.unsettled and not self._has_ties():
+            identity.save(unsettled=False)
+        if identity.hard_state.unsettled:
+            _logger.warn("{problem}", problem=UNSETTLED)
+        elif self._prefix:
+            identity.save(prefix=self._prefix)
+        identity.listeners.append(self._apply)
+        self._apply()
+
+    def declare(self, is_copy: bool) -> None:
+        """Settle whether the data directory is a copy, or was moved.
+
+        :raise CommandError: if there is nothing to settle, so that the command cannot harm an
+            original to which it is sent by mistake; or if the disk fails.
+        """
+        if not self._identity.hard_state.unsettled:
+            raise CommandError(NOT_UNSETTLED)
+        try:
+            if is_copy:
+                self._become_copy()
+            else:
+                self._identity.save(unsettled=False, prefix=self._prefix)
+                _logger.info("the data directory is declared as moved, so this node resumes")
+        except OSError as error:
+            raise CommandError(storage_unavailable(error.strerror or str(error))) from None
+
+    @property
+    def _prefix(self) -> str:
+        """The URI to which the settings let this node upload; empty for none."""
+        target = None if self._bucket is None else self._bucket.target
+        return "" if target is None else target.uri()
+
+    def _has_ties(self) -> bool:
+        identity = self._identity
+        members = own_members(self._replica.members, identity).members
+        others = set(members.values()) - {self._node.info.address}
+        has_prefix = identity.hard_state.prefix or KNOWN in self._files.names()
+        return bool(others or has_prefix or self._site_ids())
+
+    def _site_ids(self) -> frozenset[str]:
+        """Return the ids under which the databases are linked with other sites."""
+        databases = self._node.catalogue.by_id.values()
+        values = [database.value(SITE_KEY) for database in databases]
+        unapplied = chain.from_iterable(self._node.oplog.read(self._node.journal.index))
+        values += [entry[VALUE] for entry in unapplied if entry[KEY] == SITE_KEY]
+        return frozenset(value.decode() for value in values if value)
+
+    def _become_copy(self) -> None:
+        state = self._identity.hard_state
+        set_id = decode_members(self._replica.members).set_id
+        # A copy of a copy must also keep away from the first original.
+        original = Ties(
+            set_ids=state.original.set_ids | {set_id},
+            prefixes=state.original.prefixes | {state.prefix},
+            site_ids=state.original.site_ids | self._site_ids(),
+        )
+        self._identity.become_copy(original, self._replica.last.index)
+        # Without the hashes of the original's manifests, the node can replace none of them. This
+        # also protects the prefix of a directory of release 2.3.0, which does not record its name.
+        with suppress(OSError):
+            self._files.remove(KNOWN)
+        if self._bucket is not None:
+            self._bucket.forget_manifests()
+        _logger.info(
+            "the data directory is declared as a copy: this node has a new id, and keeps its keys,"
+            " but not the members, links and S3 prefix of its original"
+        )
+
+    def _apply(self) -> None:
+        state = self._identity.hard_state
+        reason = SUSPENDED if state.unsettled else None
+        self._node.links.restrict(reason, state.original.site_ids)
+        if state.original != Ties() and not state.unsettled:
+            # The stored jobs are the original's, which runs them too.
+            self._node.job_oversight.note_restore(state.copied_until)
+        if self._bucket is None or not self._prefix:
+            return
+        if self._prefix in state.original.prefixes:
+            reason = (
+                f"{self._prefix} belongs to the original of this copy; restart with another"
+                " NUN_S3_PREFIX, or with NUN_STORAGE_STRATEGY=disk"
+            )
+        self._bucket.suspend(reason)

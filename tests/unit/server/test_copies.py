@@ -1,0 +1,383 @@
+"""A copy never changes its original, and a moved node resumes once that is declared."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.config import NodeConfig
+from nuntwist.errors import StartError
+from nuntwist.server.copies import SIGNAL, may_share_prefix
+from nuntwist.storage.data_directory import MemoryFiles
+from tests.simulation.clients.host import url_of
+from tests.support.memory_sets.fleet import THREE, USE, Fleet
+
+ORIGINAL = 1
+OTHER_SITE = 5
+COPY = 9
+
+
+def single_node(fleet: Fleet) -> None:
+    fleet.deploy(ORIGINAL)
+
+
+def only_member(fleet: Fleet) -> None:
+    fleet.deploy(ORIGINAL, peers=[ORIGINAL])
+
+
+def member(fleet: Fleet) -> None:
+    fleet.deploy(*THREE)
+
+
+def linked_site(fleet: Fleet) -> None:
+    fleet.deploy(ORIGINAL)
+    fleet.deploy(OTHER_SITE)
+    fleet.link(ORIGINAL, OTHER_SITE)
+
+
+def linked_member(fleet: Fleet) -> None:
+    fleet.deploy(*THREE)
+    fleet.deploy(OTHER_SITE)
+    fleet.link(ORIGINAL, OTHER_SITE)
+
+
+each_original = pytest.mark.parametrize(
+    "deploy", [single_node, only_member, member, linked_site, linked_member]
+)
+
+
+def production(deploy: Callable[[Fleet], None]) -> Fleet:
+    fleet = Fleet()
+    deploy(fleet)
+    fleet.write(ORIGINAL)
+    fleet.upload(*fleet.nodes)
+    return fleet
+
+
+def directory(fleet: Fleet) -> None:
+    fleet.copy(ORIGINAL, COPY).start()
+
+
+def declared_directory(fleet: Fleet) -> None:
+    directory(fleet)
+    fleet.do(COPY, "declare-directory copy")
+
+
+def declared_directory_of_2_3_0(fleet: Fleet) -> None:
+    fleet.nodes[ORIGINAL].member.voter.identity.save(prefix="")
+    declared_directory(fleet)
+
+
+def declared_clone(fleet: Fleet) -> None:
+    clone = fleet.copy(ORIGINAL, COPY, is_clone=True)
+    clone.disk.create(SIGNAL)
+    clone.start()
+    assert SIGNAL not in clone.disk.names()
+
+
+def prefix(fleet: Fleet) -> None:
+    fleet.new(COPY).read_prefix = fleet.prefix(ORIGINAL)
+    fleet.start(COPY)
+
+
+@each_original
+@pytest.mark.parametrize(
+    "make_copy",
+    [directory, declared_directory, declared_directory_of_2_3_0, declared_clone, prefix],
+)
+def test_a_copy_leaves_its_original_as_it_was(
+    deploy: Callable[[Fleet], None], make_copy: Callable[[Fleet], None]
+) -> None:
+    fleet = production(deploy)
+    places = list(fleet.nodes)
+
+    def observe() -> Any:
+        return [(fleet.keys(at), fleet.listed(at), dict(fleet.prefix(at).objects)) for at in places]
+
+    before = observe()
+    is_isolated = make_copy is directory and deploy not in (single_node, linked_site)
+    fleet.kill(ORIGINAL)
+    make_copy(fleet)
+    # The copy runs first while the original is stopped, and then beside it.
+    for _ in range(2):
+        fleet.run(3.0)
+        assert fleet.is_ready(COPY) != is_isolated
+        assert ("nun-db declare moved" in fleet.problem(COPY)) == (make_copy is directory)
+        assert "does not count" not in fleet.problem(COPY)
+        assert not [end for end in fleet.network.ends if end.place == COPY]
+        if not is_isolated:
+            fleet.do(COPY, USE, "set k-test 1")
+            assert fleet.keys(COPY) == ["k-test", *fleet.ledger]
+        (uploaded,) = fleet.ask(COPY, "snapshot true shop")
+        assert uploaded.startswith("ok" if make_copy is prefix else "error storage unavailable")
+        fleet.restart(COPY)
+        fleet.restart(ORIGINAL)
+    fleet.kill(COPY)
+    fleet.until_ready(*places)
+    assert observe() == before
+    fleet.write(ORIGINAL)
+    fleet.run(2.0)
+    fleet.upload(*places)
+    assert all(fleet.keys(at) == fleet.ledger and not fleet.problem(at) for at in places)
+
+
+@each_original
+def test_a_moved_node_resumes_everything(deploy: Callable[[Fleet], None]) -> None:
+    fleet = production(deploy)
+    fleet.kill(ORIGINAL)
+    directory(fleet)
+    fleet.do(COPY, "declare-directory moved")
+    fleet.until_ready(COPY)
+    fleet.write(COPY)
+    fleet.run(2.0)
+    before = dict(fleet.prefix(ORIGINAL).objects)
+    fleet.upload(COPY)
+    assert fleet.prefix(ORIGINAL).objects != before
+    assert fleet.problem(COPY) == ""
+    for node in fleet.running():
+        assert fleet.keys(node.place) == fleet.ledger
+        assert "node-1:3014" not in fleet.listed(node.place)
+
+
+def test_three_copies_of_the_prefixes_form_their_own_replica_set() -> None:
+    fleet = production(member)
+    staging = 11, 12, 13
+    for place in staging:
+        fleet.new(place, staging).read_prefix = fleet.prefix(place - 10)
+        fleet.start(place)
+    fleet.until_united(*staging)
+    fleet.do(11, USE, "set k-test 1")
+    fleet.kill(*staging)
+    fleet.until_united(*THREE)
+    assert fleet.keys(ORIGINAL) == fleet.ledger
+
+
+@pytest.mark.parametrize("staging", [THREE, (11, 12, 13)])
+def test_three_declared_directories_form_their_own_replica_set(staging: tuple[int, ...]) -> None:
+    fleet = production(linked_member)
+    fleet.kill(*THREE)
+    for original, place in zip(THREE, staging, strict=True):
+        fleet.copy(original, place, staging).start()
+    for place in staging:
+        fleet.run(3.0)
+        fleet.do(place, "declare-directory copy")
+    fleet.until_united(*staging)
+    fleet.do(staging[0], USE, "set k-test 1")
+    fleet.run(2.0)
+    assert fleet.keys(staging[2]) == ["k-test", *fleet.ledger]
+    assert fleet.keys(OTHER_SITE) == fleet.ledger
+
+
+def test_a_declared_copy_does_not_join_the_original_that_its_settings_name() -> None:
+    fleet = production(member)
+    fleet.copy(ORIGINAL, COPY, THREE).start()
+    fleet.do(COPY, "declare-directory copy")
+    fleet.run(4.0)
+    assert len(fleet.listed(ORIGINAL)) == 3
+    assert "remove it from NUN_REPLICATE_ADDR" in fleet.problem(COPY)
+
+
+def test_a_declared_copy_may_have_a_prefix_and_links_of_its_own() -> None:
+    fleet = production(linked_site)
+    declared_directory(fleet)
+    fleet.nodes[COPY].prefix = fleet.prefix(COPY)
+    fleet.deploy(8)
+    fleet.link(COPY, 8)
+    fleet.restart(COPY)
+    fleet.write(COPY)
+    fleet.upload(COPY)
+    fleet.run(2.0)
+    assert fleet.keys(8) == fleet.ledger
+    assert fleet.problem(COPY) == ""
+
+
+def test_a_copy_does_not_take_a_prefix_that_its_original_has_yet_to_write() -> None:
+    fleet = Fleet()
+    single_node(fleet)
+    declared_directory(fleet)
+    assert "belongs to the original" in fleet.ask(COPY, "snapshot true shop")[0]
+    assert fleet.prefix(ORIGINAL).objects == {}
+
+
+def test_an_old_directory_that_is_declared_as_moved_replaces_no_newer_snapshots() -> None:
+    fleet = production(single_node)
+    fleet.copy(ORIGINAL, COPY)
+    fleet.write(ORIGINAL)
+    fleet.upload(ORIGINAL)
+    newer = dict(fleet.prefix(ORIGINAL).objects)
+    fleet.start(COPY)
+    fleet.do(COPY, "declare-directory moved")
+    assert "old copy" in fleet.ask(COPY, "snapshot true shop")[0]
+    assert fleet.prefix(ORIGINAL).objects == newer
+
+
+def test_an_original_shows_that_its_prefix_was_taken_until_it_is_free_again() -> None:
+    fleet = production(single_node)
+    counters = fleet.nodes[ORIGINAL].node.counters
+    fleet.copy(ORIGINAL, COPY, is_clone=True).start()
+    fleet.write(COPY)
+    fleet.upload(COPY)
+    fleet.ask(ORIGINAL, "snapshot false shop")
+    assert ("The prefix was taken" in fleet.problem(ORIGINAL), counters.prefix_taken) == (
+        True,
+        True,
+    )
+    del fleet.prefix(ORIGINAL).objects["manifest"]
+    fleet.upload(ORIGINAL)
+    assert (fleet.problem(ORIGINAL), counters.prefix_taken) == ("", False)
+
+
+def test_a_directory_without_ties_needs_no_declaration() -> None:
+    fleet = Fleet()
+    fleet.deploy(ORIGINAL, s3=False)
+    directory(fleet)
+    assert fleet.problem(COPY) == ""
+
+
+def test_a_copied_reader_needs_no_declaration() -> None:
+    fleet = production(member)
+    fleet.new(4, THREE, role="reader").start()
+    fleet.until_ready(4)
+    fleet.kill(4)
+    fleet.copy(4, COPY, THREE).configure(role="reader")
+    fleet.start(COPY)
+    fleet.until_ready(COPY)
+    assert fleet.problem(COPY) == ""
+
+
+def test_a_member_at_its_old_address_is_settled_by_a_settled_primary() -> None:
+    fleet = production(member)
+    fleet.kill(*THREE)
+    for place in THREE:
+        fleet.copy(place, place, THREE).start()
+    fleet.until_united(*THREE)
+    # A new member of a copied replica set is part of the copy.
+    fleet.new(4, THREE).start()
+    fleet.until_united(*THREE, 4)
+    assert all(fleet.state(place)["unsettled"] for place in fleet.nodes)
+    fleet.do(fleet.primaries()[0], "declare-directory moved")
+    fleet.run(1.0)
+    fleet.upload(*fleet.nodes)
+
+
+def test_a_node_that_has_joined_an_unsettled_copy_keeps_its_own_prefix() -> None:
+    fleet = production(single_node)
+    fleet.copy(ORIGINAL, COPY, [COPY]).start()
+    fleet.new(8, [COPY]).start()
+    fleet.until_united(8, COPY)
+    for place in (COPY, 8):
+        fleet.do(place, "declare-directory copy")
+    fleet.until_united(8, COPY)
+    fleet.upload(8)
+
+
+def test_a_declared_copy_holds_its_jobs_even_if_it_restarts_before_it_is_primary(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    fleet = production(member)
+    hold_jobs = Mock()
+    monkeypatch.setattr("nuntwist.jobs.oversight.hold_jobs", hold_jobs)
+    fleet.copy(ORIGINAL, COPY, [8]).configure(election_quorum="majority")
+    fleet.start(COPY)
+    fleet.do(COPY, "declare-directory copy")
+    assert not hold_jobs.called
+    fleet.restart(COPY, replicate_addresses=())
+    assert hold_jobs.called
+
+
+def test_a_member_that_is_declared_as_moved_beside_its_original_is_unsettled_again() -> None:
+    fleet = production(member)
+    directory(fleet)
+    fleet.do(COPY, "declare-directory moved")
+    assert "not in S3" in fleet.ask(COPY, "snapshot true shop")[0]
+    assert "restart" in fleet.ask(COPY, "declare-directory copy")[0]
+    fleet.restart(COPY)
+    assert fleet.keys(COPY) == fleet.ledger
+    fleet.until_united(*THREE)
+
+
+def test_an_isolated_copy_accepts_no_node() -> None:
+    fleet = production(member)
+    directory(fleet)
+    fleet.new(8, [COPY]).start()
+    fleet.run(2.0)
+    assert not fleet.nodes[8].member.peers.connections
+
+
+def test_a_link_in_the_last_record_of_the_log_is_a_tie() -> None:
+    fleet = Fleet()
+    fleet.deploy(ORIGINAL, peers=[ORIGINAL], s3=False)
+    node = fleet.nodes[ORIGINAL].node
+    node.links.parts.sites.join(node.catalogue.by_name[b"shop"], "lineage", "site")
+    node.pipeline.batches.commit()
+    fleet.copy(ORIGINAL, ORIGINAL).start()
+    assert fleet.state(ORIGINAL)["unsettled"]
+
+
+def test_a_read_prefix_without_snapshots_is_reported() -> None:
+    with capturedLogs() as events:
+        prefix(Fleet())
+    assert any("s3://bucket/node-1 has no snapshots" in formatEvent(event) for event in events)
+
+
+def test_a_copy_that_was_started_first_gives_way_to_its_original() -> None:
+    fleet = production(single_node)
+    fleet.copy(ORIGINAL, COPY, [ORIGINAL]).start()
+    fleet.run(2.0)
+    fleet.restart(ORIGINAL, replicate_addresses=("node-1:3014",))
+    fleet.run(12.0)
+    assert fleet.is_ready(ORIGINAL)
+    assert "already in use by node-1:3014" in fleet.problem(COPY)
+
+
+@pytest.mark.parametrize("copied", [ORIGINAL, OTHER_SITE])
+def test_links_are_suspended_in_both_directions_and_say_so(copied: int) -> None:
+    fleet = Fleet()
+    for place in (ORIGINAL, OTHER_SITE):
+        fleet.deploy(place, s3=False)
+    fleet.link(ORIGINAL, OTHER_SITE)
+    fleet.write(ORIGINAL)
+    fleet.copy(copied, copied).start()
+    fleet.write(ORIGINAL)
+    fleet.run(2.0)
+    assert fleet.keys(OTHER_SITE) == fleet.ledger[:1]
+    assert "links are suspended" in fleet.ask(ORIGINAL, "link-state shop")[0]
+    assert "links are suspended" in fleet.ask(copied, f"link-db shop {url_of(7)} peer secret")[0]
+    fleet.do(copied, "declare-directory moved")
+    fleet.until(lambda: fleet.keys(OTHER_SITE) == fleet.ledger)
+
+
+def test_a_declaration_is_refused_on_an_original_and_with_an_unknown_word() -> None:
+    fleet = production(member)
+    assert "nothing to declare" in fleet.ask(ORIGINAL, "declare-directory copy")[0]
+    directory(fleet)
+    assert "takes moved or copy" in fleet.ask(COPY, "declare-directory copied")[0]
+
+
+def test_a_declaration_that_cannot_be_stored_leaves_the_copy_unsettled() -> None:
+    fleet = production(member)
+    directory(fleet)
+    fleet.nodes[COPY].identity_files.room = 0
+    assert "No space left" in fleet.ask(COPY, "declare-directory copy")[0]
+    fleet.nodes[COPY].identity_files.room = None
+    fleet.kill(ORIGINAL)
+    fleet.do(COPY, "declare-directory moved")
+    fleet.restart(COPY)
+    fleet.until_united(2, 3, COPY)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"oplog_url": "nats://engine"}, {"role": "reader", "replicate_addresses": ("a:1",)}],
+)
+def test_a_node_that_would_join_its_original_cannot_be_declared(settings: Any) -> None:
+    files = MemoryFiles()
+    files.create(SIGNAL)
+    with pytest.raises(StartError, match="make the copy from a backup"):
+        may_share_prefix(NodeConfig(**settings), NodeIdentity(files, random.Random(1)), files)
