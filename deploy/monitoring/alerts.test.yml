@@ -540,3 +540,35 @@ tests:
             exp_annotations:
               summary: "The application process on a keeps exiting."
               description: The server log has the reason, and names the functions that were running.
+
+  - interval: 1m
+    input_series:
+      - series: 'nuntwist_snapshot_prefix_taken{job="nuntwist", instance="a"}'
+        values: 1x20
+      - series: 'nuntwist_snapshot_prefix_taken{job="nuntwist", instance="b"}'
+        values: "0x20"
+    alert_rule_test:
+      - alertname: NuntwistPrefixTaken
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The S3 prefix of a has the snapshots of another node."
+              description: >-
+                The node uploads nothing. See "The prefix was taken" in docs/operations/s3.md.
+
+  - interval: 1m
+    input_series:
+      - series: 'nuntwist_unsettled_copy{job="nuntwist", instance="a"}'
+        values: 1x20
+      - series: 'nuntwist_unsettled_copy{job="nuntwist", instance="b"}'
+        values: "0x7 1x12"
+    alert_rule_test:
+      - alertname: NuntwistUnsettledCopy
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The data directory of a was copied or moved."
+              description: >-
+                Its uploads and links are suspended. Run nun-db declare moved, or declare copy.

@@ -84,6 +84,25 @@ groups:
           description: >-
             The server log has the reason. Check the disk and the S3 bucket.
 
+      - alert: NuntwistPrefixTaken
+        expr: nuntwist_snapshot_prefix_taken == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "The S3 prefix of {{ $labels.instance }} has the snapshots of another node."
+          description: >-
+            The node uploads nothing. See "The prefix was taken" in docs/operations/s3.md.
+
+      - alert: NuntwistUnsettledCopy
+        expr: nuntwist_unsettled_copy == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The data directory of {{ $labels.instance }} was copied or moved."
+          description: >-
+            Its uploads and links are suspended. Run nun-db declare moved, or declare copy.
+
       # The first check runs at the start of a node, so a new series may begin above zero.
       - alert: NuntwistSnapshotCheckFailed
         expr: >-
