@@ -485,7 +485,7 @@ class Adversary:
             self._trace(f"join {node.place}")
             yield from self._add(node, 0.0)
 
-    def do_replace(self) -> Steps:
+    def do_replace(self, from_snapshots: bool = False) -> Steps:
         """Destroy a member with its disk, and start a new node at its address."""
         if not self._is_settled() or any(map(_may_lack_data, self._cluster.living)):
             return
@@ -494,7 +494,19 @@ class Adversary:
         if old.running:
             old.crash()
         if not old.stopping:
-            yield from self._add(self._cluster.replace(old), self._rng.uniform(0.0, 3.0))
+            new = self._cluster.replace(old)
+            if from_snapshots:
+                new.take_snapshots_of(old)
+            yield from self._add(new, self._rng.uniform(0.0, 3.0))
+
+    def do_replace_from_snapshots(self) -> Steps:
+        """Take snapshots everywhere, and later replace a member by a node that has only those."""
+        self._trace("snapshot all")
+        for node in self._cluster.living:
+            if node.running and not node.stopping:
+                node.process.run(node.snapshot)
+        yield self._rng.uniform(0.1, 0.5)
+        yield from self.do_replace(from_snapshots=True)
 
     def _add(self, node: SimulatedNode, after: float) -> Steps:
         self._is_changing = True

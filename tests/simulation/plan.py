@@ -158,6 +158,8 @@ PLANS: Final[Mapping[str, Plan]] = {
         config=NodeConfig(write_concern="majority", election_quorum="majority"),
     ),
     "members": Plan(spare=2, faults=(*USUAL_FAULTS, *CHANGES, *CHANGES)),
+    # Members lose their disks, and start again from their snapshots.
+    "from-snapshots": Plan(faults=("replace-from-snapshots", "crash", "drop", "slow")),
     # Members are restored from old copies of their files.
     "restored": Plan(faults=("restore", "restore", "restore-voter", "crash", "drop", "slow")),
     # Clients use the JSON dialect, while logs are trimmed or rolled back.
@@ -271,6 +273,7 @@ MIX: Final[Sequence[str]] = (
     "readers",
     "readers-starts",
     "bursts",
+    "from-snapshots",
 )
 """The names of the plans that consecutive seeds cycle through."""
 ENGINE_MIX: Final[Sequence[str]] = (
