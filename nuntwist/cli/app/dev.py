@@ -73,8 +73,16 @@ def dev(folder: Path, name: str, port: int, hosts: tuple[str, ...], lan: bool) -
     # Fail early if this is not an application folder, because starting to watch a wrong folder,
     # such as the home directory, takes a long time.
     checked_rules(folder)
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
+    is_interrupted = False
+
+    def interrupt(number: int, frame: object) -> None:
+        # Python ignores an exception in a finalizer, so the loop below also checks a flag.
+        nonlocal is_interrupted
+        is_interrupted = True
+        raise KeyboardInterrupt
+
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, interrupt)
     signal.signal(signal.SIGUSR1, lambda *_: None)
     batches = watchfiles.watch(
         folder,
@@ -94,6 +102,8 @@ def dev(folder: Path, name: str, port: int, hosts: tuple[str, ...], lan: bool) -
         server.start()
         flush()
         for batch in batches:
+            if is_interrupted:
+                break
             server.report()
             if changed := source_files(folder, (path for _, path in batch)):
                 server.reload(changed)
