@@ -61,6 +61,7 @@ CADDYFILE = """
 # Each row has a command line, its exit status, and a part of its output.
 COMMANDS = [
     ("status", 0, "primary"),
+    ("declare copy", 1, "its directory needs no declaration"),
     ("apply --check app", 0, "fit the application"),
     ("apply -d other app", 0, "Set the rules of other."),
     ("create-db -d shop -t token --rules app/rules.toml", 0, "create-db success"),

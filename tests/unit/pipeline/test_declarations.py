@@ -303,7 +303,10 @@ def test_a_node_without_a_primary_refuses_writes_and_linearizable_reads(
     else:
         unready = [one for one in local if one.example.operation in ("watch_json", "watch_call")]
         local = [one for one in local if one not in unready]
-    assert saying(unready, NOT_CAUGHT_UP.message.decode()) == unready
+    reason = NOT_CAUGHT_UP.message.decode()
+    if (state, kind) == ("cut off", "majority"):
+        reason = "a majority of the replica set is missing"
+    assert saying(unready, reason) == unready
     assert unlike_alone(local) == []
     # An operator can inspect and manage the node, whatever the read concern.
     harmless = [one for one in others if declared(one.example).needs is not Needs.DATABASE]

@@ -43,6 +43,8 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
         return st.one_of(parts)
     if get_origin(hint) is dict:
         return st.dictionaries(*parts, max_size=3)
+    if get_origin(hint) is frozenset:
+        return st.frozensets(*parts, max_size=3)
     if get_origin(hint) is tuple:
         several = Ellipsis in get_args(hint)
         return st.lists(parts[0], max_size=5).map(tuple) if several else st.tuples(*parts)
