@@ -138,8 +138,17 @@ class CopyGuard:
         self._identity.become_copy(original, self._replica.last.index)
         # Without the hashes of the original's manifests, the node can replace none of them. This
         # also protects the prefix of a directory of release 2.3.0, which does not record its name.
-        with suppress(OSError):
-            self._files.remove(KNOWN)
+        try:
+            with suppress(FileNotFoundError):
+                self._files.remove(KNOWN)
+        except OSError as error:
+            # The new identity is stored already, so the declaration must not fail.
+            _logger.error(
+                "the file {name} cannot be removed; delete it before the next start, or this copy"
+                " may replace the snapshots of its original: {error}",
+                name=KNOWN,
+                error=error.strerror,
+            )
         if self._bucket is not None:
             self._bucket.forget_manifests()
         _logger.info(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import random
 from collections.abc import Callable
 from typing import Any
@@ -318,6 +319,15 @@ def test_a_link_in_the_last_record_of_the_log_is_a_tie() -> None:
     node.pipeline.batches.commit()
     fleet.copy(ORIGINAL, ORIGINAL).start()
     assert fleet.state(ORIGINAL)["unsettled"]
+
+
+def test_a_copy_reports_that_it_cannot_forget_the_manifests_of_its_original() -> None:
+    fleet = production(single_node)
+    directory(fleet)
+    fleet.nodes[COPY].disk.failing["remove"] = errno.EIO
+    with capturedLogs() as events:
+        fleet.do(COPY, "declare-directory copy")
+    assert any("s3.known cannot be removed" in formatEvent(event) for event in events)
 
 
 def test_a_read_prefix_without_snapshots_is_reported() -> None:
