@@ -547,7 +547,8 @@ class PostgresLog:
         self._is_executing = True
         try:
             return dict(self._read(number - 1, 1).entries).get(number)
-        except (psycopg.Error, OSError, EngineUnavailable):
+        except Exception:
+            # The node's own read reports the error if it lasts.
             self._connection.close()
             return None
 

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from signal import SIGCONT, SIGSTOP
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -320,6 +321,15 @@ def test_entries_are_announced_without_data_until_a_call_has_reconnected(
     followed.reactor.result(followed.log.read(4, 1))
     followed.append(5, b"e")
     assert followed.received(5) == b"e"
+
+
+def test_a_log_works_again_after_it_had_no_memory_for_an_announced_entry(
+    followed: Followed,
+) -> None:
+    with patch.object(followed.log, "_read", side_effect=MemoryError):
+        followed.append(3, b"c")
+        assert followed.received(3) is None
+    assert followed.reactor.result(followed.log.read(2, 1)) == LogPage(3, [(3, b"c")])
 
 
 def test_a_cancelled_poll_interrupts_the_read_of_an_announced_entry(
