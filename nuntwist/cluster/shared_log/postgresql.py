@@ -576,8 +576,9 @@ class PostgresLog:
             self._closed.wait(PROBE_SECONDS / 4)
 
     def _announce(self, number: int) -> None:
-        """Notify the followers. If they keep up, read the entry first, which saves them a call and
-        so a pass through the reactor. Otherwise they will read several entries in one call."""
+        """Notify the followers. If the previous notification has reached them, read the entry
+        first, which saves them a call and so a pass through the reactor. Otherwise they will read
+        several entries in one call."""
         if number == self._told + 1 and self._calls.empty():
             self._calls.put(_Announced(number))
         else:
