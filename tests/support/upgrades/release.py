@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.processes.harness import ROOT
 
-PREVIOUS_RELEASE = "3bc8ef143053f0e9545cbbdd1b93c9c36a0af050"
-"""The commit of release 2.3.0."""
+PREVIOUS_RELEASE = "0ed97c609d90f63cf526b174ec808c5985bea205"
+"""The commit of release 2.4.0."""
 CROWD = "tests/integration/javascript/crowd.mjs"
 """A program that runs 200 JavaScript clients of the release in whose folder it is."""
 
