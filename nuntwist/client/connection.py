@@ -49,7 +49,14 @@ from nuntwist.client.health import (
 )
 from nuntwist.client.presence import EphemeralKeys
 from nuntwist.client.proxy import Proxy, proxy_for
-from nuntwist.client.requests import PendingRequest, Reply, RequestKind, Requests, RequestState
+from nuntwist.client.requests import (
+    PendingRequest,
+    Reply,
+    RequestKind,
+    Requests,
+    RequestState,
+    concern_of,
+)
 from nuntwist.client.state import Subscription, SubscriptionState
 from nuntwist.client.tokens import TokenHost, TokenSource
 from nuntwist.client.values import Body, Envelope, parse
@@ -319,6 +326,7 @@ class ReconnectingSession:
         self._first_reply: Reply | None = None
         self._ahead_ms = 0.0  # The time of the node minus that of this machine.
         self._new_keys = NewKeys(self.now, self._rng)
+        self._concerns: dict[str, str] = {}  # The latest accepted command for each concern.
 
     # -- what a program does -------------------------------------------------------------------
 
@@ -592,6 +600,9 @@ class ReconnectingSession:
             self.presence.record(request, outcome)
         elif request.method == "watch" and isinstance(outcome, Body):
             self._renew_retry_token(outcome.position)
+        elif request.method == "command" and not isinstance(outcome, NuntwistError):
+            if concern := concern_of(request.params["text"]):
+                self._concerns[concern] = request.params["text"]
         elif request.state is RequestState.RESENT and isinstance(outcome, Unavailable):
             # A node that cannot accept writes refuses a retried write without checking whether the
             # first attempt was applied, so the outcome is unknown.
@@ -771,8 +782,19 @@ class ReconnectingSession:
         if self._is_ready:
             return
         self._is_ready = True
+        self._restore_concerns()
         if self._outage is None:
             self._catch_up()
+
+    def _restore_concerns(self) -> None:
+        """Set the concerns on a new connection. The node runs the retried calls after them."""
+
+        def check(command: str, outcome: Body | NuntwistError) -> None:
+            if isinstance(outcome, NuntwistError):
+                _logger.error("%s has refused `%s`: %s", self._url, command, outcome)
+
+        for command in self._concerns.values():
+            self.requests.ask("command", {"text": command}, partial(check, command))
 
     def _catch_up(self) -> None:
         # Send queued writes before resuming watches, so that their first results include them.

@@ -38,7 +38,7 @@ from nuntwist.client.connection import GiveUp, Status
 from nuntwist.client.driver import Driver, NetworkDriver
 from nuntwist.client.errors import Conflict, Invalid, NotFound, NuntwistError, Timeout, WrongType
 from nuntwist.client.files.calls import FileCalls
-from nuntwist.client.requests import PendingRequest, Reply, RequestKind
+from nuntwist.client.requests import PendingRequest, Reply, RequestKind, concern_of
 from nuntwist.client.state import CallWatch, Listener, Watch
 from nuntwist.client.values import MISSING, Body, decode, encode, plain_scalar
 from nuntwist.client.values.dropped_fields import TypedReads
@@ -546,14 +546,16 @@ class Database(FileCalls):
         return decode(name, response.value, type) if response.value else None
 
     async def command(self, text: str, **options: Unpack[Timed]) -> list[str]:
-        """Run one command of the classic text protocol, and return the messages of its response. It
+        """Run one command of the classic text protocol, and return the messages of its response.
+
+        A ``write-concern`` or ``read-concern`` stays in effect after a reconnect. Any other command
         is never sent twice.
 
-        :raise OutcomeUnknown: if the connection is lost before the response.
+        :raise OutcomeUnknown: if the connection is lost before the response to such a command.
         """
-        return list(
-            (await self._call("command", {"text": text}, options, RequestKind.UNNUMBERED)).messages
-        )
+        # A concern changes no data, so it can be retried like a read.
+        kind = RequestKind.READ if concern_of(text) else RequestKind.UNNUMBERED
+        return list((await self._call("command", {"text": text}, options, kind)).messages)
 
     async def publish(self, key: str, value: object, **options: Unpack[Timed]) -> None:
         """Send a value to the other sessions that listen to a key now. It is not stored.

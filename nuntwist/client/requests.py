@@ -29,6 +29,7 @@ The JavaScript client has the same states, in nuntwist/web/requests.js, but comb
 
 from __future__ import annotations
 
+import re
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -50,9 +51,16 @@ REPEAT_SECONDS: Final = 1_800.0
 age, from which the node decides whether the write may have run."""
 MAX_WAITING: Final = 100_000
 """The maximum number of requests that may be queued or in flight."""
+_SETS_CONCERN: Final = re.compile(" *(write|read)-concern +[a-z]")
 
 Reply: TypeAlias = Callable[[Any], object]
 """A callback that is called once, with a result or with an exception."""
+
+
+def concern_of(command: object) -> str | None:
+    """Return ``write`` or ``read`` if a classic command sets that concern; otherwise None."""
+    found = _SETS_CONCERN.match(command) if isinstance(command, str) else None
+    return found[1] if found else None
 
 
 class RequestKind(Enum):

@@ -9,6 +9,7 @@ import { checkHost } from "./host.js";
 import { moduleUrl } from "./module_url.js";
 import { hasStorage } from "./outbox.js";
 import { Pages } from "./pages.js";
+import { concernOf } from "./requests.js";
 import { Session } from "./session.js";
 import { Uploads } from "./uploads.js";
 import { Users } from "./users.js";
@@ -170,6 +171,8 @@ export class Database {
   #users;
   #session;
   #uploads = new Uploads();
+  /** @type {Map<string, string>} */
+  #concerns = new Map();
   #watches = new Watches(() => {
     if (this.#session.state.isCurrent) this.#session.requests.settle();
   });
@@ -480,12 +483,13 @@ export class Database {
 
   /** Call any other JSON-RPC method of the node; returns its result. The request waits for a
    * connection and is sent once. If the connection is lost before the response, it fails with
-   * `outcome_unknown`.
+   * `outcome_unknown`. The exceptions are the commands `write-concern` and `read-concern`, which
+   * are retried, and stay in effect after a reconnect.
    * @param {string} method @param {object} [params] @param {{signal?: AbortSignal}} [options]
    * @returns {Promise<any>} */
   async request(method, params = {}, options) {
     const { signal } = checked({ method, params }, options);
-    const call = { method, params: copyOf(params), isUnnumbered: true };
+    const call = { method, params: copyOf(params), isUnnumbered: !concernOf({ method, params }) };
     return this.#session.requests.call(call, signal);
   }
 
@@ -684,6 +688,7 @@ export class Database {
       settings: this.#settings,
       users: this.#users,
       watches: this.#watches,
+      concerns: this.#concerns,
       isDurable: this.#hasOutbox,
     };
     /** @type {Session} */

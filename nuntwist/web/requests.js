@@ -73,8 +73,14 @@ export const operationsOf = ({ method, params }) =>
  * @param {{stamp?: number}} left @param {{stamp?: number}} right */
 export const byStamp = (left, right) => (left.stamp ?? 0) - (right.stamp ?? 0);
 
-/** @param {Call} call */
-const isRead = ({ method }) => ["get", "lifetime", "read_call", "file_url"].includes(method);
+/** Return "write" or "read" if a call is a classic command that sets that concern.
+ * @param {Call} call */
+export const concernOf = ({ method, params }) =>
+  method === "command" ? /^ *(write|read)-concern +[a-z]/.exec(params.text)?.[1] : undefined;
+
+/** Whether a call changes no data, so that it can simply be retried. @param {Call} call */
+const isRead = (call) =>
+  ["get", "lifetime", "read_call", "file_url"].includes(call.method) || !!concernOf(call);
 
 /** Whether a call is a write that gets a sequence number when it is sent in order.
  * @param {Call} call */

@@ -6,7 +6,7 @@ import { abortReason } from "./errors.js";
 import { Outbox } from "./outbox.js";
 import { Pending, Updates } from "./pending.js";
 import { Presence } from "./presence.js";
-import { checkRoom, operationsOf, Requests } from "./requests.js";
+import { checkRoom, concernOf, operationsOf, Requests } from "./requests.js";
 import { State } from "./state.js";
 
 /** @import { NuntwistError } from "./errors.js" */
@@ -19,6 +19,7 @@ import { State } from "./state.js";
  * @property {Settings & {url: string[]}} settings
  * @property {Users} users
  * @property {Watches} watches
+ * @property {Map<string, string>} concerns The latest accepted command for each concern.
  * @property {boolean} isDurable Whether writes can be stored. */
 /** The callbacks of a session.
  * @typedef {object} SessionEvents
@@ -45,6 +46,7 @@ export class Session {
   isTaken = false;
 
   #watches;
+  #concerns;
   #events;
   /** Fulfilled when a login has returned the time of the node, from which `add` generates its keys.
    * @type {Promise<void>} */
@@ -55,8 +57,9 @@ export class Session {
    * @param {Page} page @param {Login | undefined} assumed the user to assume until the login
    *   completes
    * @param {SessionEvents} events */
-  constructor({ settings, users, watches, isDurable }, assumed, events) {
+  constructor({ settings, users, watches, concerns, isDurable }, assumed, events) {
     this.#watches = watches;
+    this.#concerns = concerns;
     this.#events = events;
     this.#hasTime = new Promise((resolve) => {
       this.#onTime = resolve;
@@ -112,6 +115,15 @@ export class Session {
     this.outbox.adopt();
   }
 
+  /** Set the concerns on a new socket. The node runs the retried calls after them. */
+  #restoreConcerns() {
+    for (const text of this.#concerns.values()) {
+      this.connection.ask("command", { text }).catch((error) => {
+        console.error(`nuntwist: the node has refused "${text}":`, error);
+      });
+    }
+  }
+
   /** Send a write, and apply it optimistically until it has a response.
    * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
   async submit(call, signal) {
@@ -153,6 +165,7 @@ export class Session {
     const events = this.#events;
     return {
       onUser: async (user, roles) => {
+        if (!this.connection.isReady) this.#restoreConcerns();
         this.#watches.retry();
         this.#startAsUser();
         // Report the login only after the stored writes are loaded, so that writes made after
@@ -238,6 +251,8 @@ export class Session {
     const request = requests.receive(message);
     if (!request) return;
     if (!message.error) presence.record(request, message.result);
+    const concern = concernOf(request);
+    if (concern && !message.error) this.#concerns.set(concern, request.params.text);
     requests.send();
     // Watches are called before a write's promise settles. While more requests are in flight, defer
     // both to the next frame.

@@ -294,7 +294,8 @@ export declare class Database {
     now(): number;
     /** Call any other JSON-RPC method of the node; returns its result. The request waits for a
      * connection and is sent once. If the connection is lost before the response, it fails with
-     * `outcome_unknown`.
+     * `outcome_unknown`. The exceptions are the commands `write-concern` and `read-concern`, which
+     * are retried, and stay in effect after a reconnect.
      * @param {string} method @param {object} [params] @param {{signal?: AbortSignal}} [options]
      * @returns {Promise<any>} */
     request(method: string, params?: object, options?: {

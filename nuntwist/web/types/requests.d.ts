@@ -82,6 +82,9 @@ export declare const byStamp: (left: {
 }, right: {
     stamp?: number;
 }) => number;
+/** Return "write" or "read" if a call is a classic command that sets that concern.
+ * @param {Call} call */
+export declare const concernOf: ({ method, params }: Call) => string | undefined;
 /** The requests of a session. Each is retried on every new socket until it has a response. */
 export declare class Requests {
     #private;

@@ -16,6 +16,10 @@ export type Page = {
     users: Users;
     watches: Watches;
     /**
+     * The latest accepted command for each concern.
+     */
+    concerns: Map<string, string>;
+    /**
      * Whether writes can be stored.
      */
     isDurable: boolean;
@@ -80,7 +84,7 @@ export declare class Session {
      * @param {Page} page @param {Login | undefined} assumed the user to assume until the login
      *   completes
      * @param {SessionEvents} events */
-    constructor({ settings, users, watches, isDurable }: Page, assumed: Login | undefined, events: SessionEvents);
+    constructor({ settings, users, watches, concerns, isDurable }: Page, assumed: Login | undefined, events: SessionEvents);
     /** Act as the user of an earlier visit until the login completes. This is called if that user was
      * read from asynchronous storage after the session started.
      * @param {Login} login */

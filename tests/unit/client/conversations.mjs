@@ -67,7 +67,8 @@ const actions = {
     stops.set(name, () => controller.abort());
     if (method === "update") args.push((value) => value + 1);
     args.push({ ...options, signal });
-    Promise.resolve(db[method](...args)).then(
+    const command = async (text, rest) => (await db.request(method, { text }, rest)).messages ?? [];
+    Promise.resolve(method === "command" ? command(...args) : db[method](...args)).then(
       (result) => report(name, "returns", result ?? null),
       (error) => error === signal.reason || report(name, "fails", error.kind ?? error.stack),
     );

@@ -34,7 +34,7 @@ from nuntwist.client.requests import Reply
 HERE = Path(__file__).parent
 URLS = ["http://one", "http://two"]
 NOTIFICATIONS = ("changes", "message", "ended", "event")
-ARITY = {"get": 1, "remove": 1, "update": 1, "watch": 1, "listen": 1}
+ARITY = {"command": 1, "get": 1, "remove": 1, "update": 1, "watch": 1, "listen": 1}
 """The number of arguments before the options of a method, where it is not 2."""
 
 Event: TypeAlias = list[Any]
