@@ -72,11 +72,13 @@ class Received:
     :ivar epoch: the epoch in which the entries were written.
     :ivar entries: the decoded log entries.
     :ivar data: the encoded record, as it is stored in a segment file.
+    :ivar committed: the commit index that the record holds.
     """
 
     epoch: Epoch
     entries: Sequence[LogEntry]
     data: bytes
+    committed: int = 0
 
 
 class IOplog(Interface):

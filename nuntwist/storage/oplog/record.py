@@ -176,7 +176,8 @@ def split(data: bytes, name: str) -> list[Received]:
             raise CorruptData(name, at, f"expected index {wanted}, but found {head.first}")
         end = at + HEAD_SIZE + head.length
         wanted = head.last + 1
-        found.append(Received(head.epoch, decode(head, body, name, at), data[at:end]))
+        entries = decode(head, body, name, at)
+        found.append(Received(head.epoch, entries, data[at:end], head.committed))
     if end < len(data):
         raise CorruptData(name, end, "it ends within a record")
     return found

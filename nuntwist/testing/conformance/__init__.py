@@ -9,6 +9,7 @@ it from :mod:`nuntwist.testing`. These modules need pytest, so a node never impo
   ``election_simulation``.
 - ``shared_log``: ``SharedLogConformance`` tests the engine that an ``ISharedLogKind`` opens.
 - ``async_tests``: lets the suites of storages and logs await Deferreds.
+- ``faults``: interrupts the commit of a storage at each of its steps.
 
 A suite checks only what its interface says, and never the wording of a message.
 """

@@ -26,6 +26,11 @@ class AsyncSuite:
         """Stand in for a node's thread: run the calls in order, but only when the test waits."""
         return deferLater(self._thread, 0.0, function, *arguments)
 
+    def crash(self, backend: Any) -> None:
+        """Simulate that the process of an open log or storage is killed. The suite then calls
+        ``again`` without ``close``. Override this if that needs a lock to be released, and write
+        nothing here."""
+
     def _drop_thread_calls(self) -> None:
         """Drop the calls for which nobody has waited, as a crash would."""
         for call in tuple(self._thread.getDelayedCalls()):

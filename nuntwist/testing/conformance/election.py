@@ -192,6 +192,30 @@ class ElectionConformance:
         self._wait()
         assert three.primary in self.leaders
 
+    @pytest.mark.parametrize("reluctant", [0, 1])
+    def test_a_frozen_primary_finds_no_majority_once_it_is_replaced(
+        self, seed: int, reluctant: int
+    ) -> None:
+        nodes = self._new_set(seed=seed)
+        for node in nodes.ids:
+            # The timers of real nodes are not aligned, so one notices a failure before the other.
+            nodes.start(node)
+            nodes.run(nodes.rng.random())
+        nodes.keep_writing()
+        self._wait()
+        former = nodes.primary
+        # This node notices the failover late and only votes, so it may still follow the primary.
+        late = nodes.others(former)[reluctant]
+        nodes.voters[late].reluctant = True
+        nodes.freeze(former)
+        for _ in range(int(self.patience)):
+            nodes.run(0.5 + nodes.rng.random())
+            nodes.cut(late, COORDINATOR)
+            nodes.run(0.2)
+            nodes.heal()
+        self._wait()
+        self._expect_successor_of(former)
+
     def test_a_node_that_cannot_write_is_not_elected(self, three: ElectionSimulation) -> None:
         for voter in three.voters.values():
             voter.can_write = False

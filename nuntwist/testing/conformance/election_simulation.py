@@ -152,6 +152,7 @@ class ElectionSimulation:
         self._begun_epochs: set[int] = set()
         self._cut_since: dict[tuple[int, int], float] = {}
         self._violations: list[str] = []
+        self._frozen_primary: SimulatedVoter | None = None
         self._tick()
 
     def others(self, node_id: int) -> list[int]:
@@ -248,9 +249,19 @@ class ElectionSimulation:
     def keep_writing(self) -> None:
         """From now on, let each primary append entries, and send them to its secondaries."""
         self.clock.callLater(WRITE_SECONDS, self.keep_writing)
+        for voter in self.voters.values():
+            number, followed = voter.reported
+            violation = f"node {voter.node_id} still follows epoch {number}, below the saved one"
+            self._require(followed is None or number >= voter.epoch.number, 2, violation)
         for primary in self.elected():
             self._write(self.voters[primary])
             self._read(self.voters[primary])
+
+    def freeze(self, primary: int) -> None:
+        """Freeze a primary. It wakes at the worst moment, when its successor is elected, and sends
+        an entry to the nodes that still follow it before its own timers run."""
+        self._frozen_primary = self.voters[primary]
+        self.kill(primary)
 
     def _read(self, primary: SimulatedVoter) -> None:
         if primary.reported[0] < max(self._begun_epochs):
@@ -260,7 +271,7 @@ class ElectionSimulation:
 
     def _write(self, primary: SimulatedVoter) -> None:
         end = Position(Epoch(primary.reported[0], primary.node_id), primary.last.index + 1)
-        receivers = {
+        receivers = {primary.node_id} | {
             node_id
             for node_id, voter in self.voters.items()
             if voter.reported == primary.reported and self._is_open(primary.node_id, node_id)
@@ -298,6 +309,8 @@ class ElectionSimulation:
         self._require(number not in self._begun_epochs, 1, f"epoch {number} was resumed")
         self._require(voter.last >= self.committed, 3, f"node {primary} lacks committed entries")
         self._begun_epochs.add(number)
+        if self._frozen_primary is not None:
+            self._write(self._frozen_primary)
         for other in set(self.elected()) - {primary}:
             has_lease = self.clock.seconds() < self.voters[other].lease < math.inf
             self._require(not has_lease, 4, f"node {other} still has its lease")

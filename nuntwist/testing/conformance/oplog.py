@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
+from twisted.internet.defer import Deferred
 
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, Epoch, Position
 from nuntwist.errors import StorageUnavailable
@@ -22,10 +25,10 @@ from nuntwist.testing.conformance.oplog_entries import (
 OTHER_NODE = 0x77
 
 
-def received(first: int, count: int, epoch: Epoch = EPOCH) -> Received:
+def received(first: int, count: int, epoch: Epoch = EPOCH, committed: int = 0) -> Received:
     """Return a log record (one encoded batch of entries) as another node would send it."""
     entries = run(first, count)
-    return Received(epoch, entries, encode(epoch, OTHER_NODE, entries))
+    return Received(epoch, entries, encode(epoch, OTHER_NODE, entries, committed), committed)
 
 
 def all_records(log: IOplog, after: int) -> bytes:
@@ -105,6 +108,39 @@ class OplogConformance(LogEntryConformance):
         assert all_of(log) == run(1, 10)
         assert (log.last, log.count) == (Position(LATER, 10), 10)
         log.append(LATER, run(11, 1))
+
+    def test_the_commit_index_of_a_received_record_survives_a_restart(self) -> None:
+        log = self.filled(run(1, 2))
+        log.append_records([received(3, 1, committed=1), received(4, 1, committed=3)])
+        assert self._restart(log).committed == 3
+
+    @pytest.mark.parametrize("is_received", [False, True])
+    @async_test
+    async def test_durable_entries_survive_a_crash_without_a_sync(self, is_received: bool) -> None:
+        log = self.opened()
+        became_durable: Deferred[None] = Deferred()
+
+        def check() -> None:
+            if log.durable == 3 and not became_durable.called:
+                became_durable.callback(None)
+
+        log.progressed = check
+        if is_received:
+            log.append_records([received(1, 3)])
+        else:
+            log.append(EPOCH, run(1, 3))
+        log.tick()
+        check()
+        # A node acknowledges a write at this moment, and never calls ``sync`` for it.
+        await became_durable
+        self._drop_thread_calls()
+        self.crash(log)
+        restarted = self.again(log)
+        assert all_of(restarted) == run(1, 3)
+        restarted.close()
+        # This only releases its files and connections, which ``crash`` may have closed already.
+        with suppress(Exception):
+            log.close()
 
     def test_received_records_with_a_gap_are_refused(self) -> None:
         log = self.filled(run(1, 2))

@@ -55,7 +55,8 @@ class LogEntryConformance(AsyncSuite):
         raise NotImplementedError
 
     def again(self, log: IOplog) -> IOplog:
-        """Reopen a closed log's storage, as a restart would, and return the new, open log."""
+        """Simulate a restart: return a new, open log on the storage of one that was closed, or was
+        given to ``crash``."""
         raise NotImplementedError
 
     def opened(self) -> IOplog:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import itertools
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 import pytest
-from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
+from twisted.internet.defer import Deferred, DeferredList, gatherResults, maybeDeferred
 
 from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.errors import StartError
@@ -14,6 +17,7 @@ from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 from nuntwist.plugin_loading import verify_plugin
 from nuntwist.server.plugin_backends import MAY_BE_ASYNC
 from nuntwist.testing.conformance.async_tests import AsyncSuite, async_test
+from nuntwist.testing.conformance.faults import InjectedFault
 
 LARGEST = 2**63 - 1
 BATCH = 1_000
@@ -103,13 +107,21 @@ class StorageConformance(AsyncSuite):
     """
 
     _open_storage: IStorage | None = None
+    _fault: InjectedFault | None = None
+
+    def in_thread(self, function: Callable[..., object], *arguments: object) -> Deferred[Any]:
+        """Stand in for a node's thread: run the calls in order, but only when the test waits."""
+        if self._fault is None:
+            return super().in_thread(function, *arguments)
+        return super().in_thread(self._fault.run, function, *arguments)
 
     def make(self) -> IStorage:
         """Return an empty storage that is not open yet. Each test calls this once."""
         raise NotImplementedError
 
     def again(self, storage: IStorage) -> IStorage:
-        """Simulate a restart: return a new, open storage on the data of a closed one."""
+        """Simulate a restart: return a new, open storage on the data of one that was closed, or
+        was given to ``crash``."""
         raise NotImplementedError
 
     def opened(self) -> IStorage:
@@ -209,6 +221,54 @@ class StorageConformance(AsyncSuite):
             storage = await self._start(expected)
         await _save(storage, header(8), {0: entries(8, 1)})
         await self._start({**expected, 8: (header(8), entries(8, 1))})
+
+    def _restart_after_crash(self, storage: IStorage) -> tuple[IStorage, Found]:
+        """Restart a storage without closing it; return the new one, and what it has loaded."""
+        self._drop_thread_calls()
+        self.crash(storage)
+        restarted = self.again(storage)
+        self._open_storage = restarted
+        found = load(restarted)
+        # This only releases its files and connections, which ``crash`` may have closed already.
+        with suppress(Exception):
+            storage.close()
+        return restarted, found
+
+    async def _commit_with(self, fault: InjectedFault, writer: ISnapshotWriter) -> bool:
+        """Commit a snapshot while a fault waits in the thread; return whether it has succeeded."""
+        # The calls that ``write`` has queued are not part of the commit.
+        await self.in_thread(lambda: None)
+        self._fault = fault
+        try:
+            committed = maybeDeferred(writer.commit).addCallbacks(lambda _: True, lambda _: False)
+            crashed = fault.crashed.addCallback(lambda _: False)
+            has_succeeded, _ = await DeferredList([committed, crashed], fireOnOneCallback=True)
+            return bool(has_succeeded)
+        finally:
+            self._fault = None
+
+    @pytest.mark.parametrize("is_crash", [True, False], ids=["crash", "error"])
+    @async_test
+    async def test_a_commit_is_atomic_and_durable_at_each_step(self, is_crash: bool) -> None:
+        old_entries = entries(7, 2, b"old")
+        new_entries = entries(7, 3, b"new")
+        old: Found = {7: (header(index=5), old_entries)}
+        new: Found = {7: (header(index=9), new_entries)}
+        storage = await self._start()
+        for step in itertools.count():
+            await _save(storage, header(index=5), {0: old_entries})
+            writer = storage.begin(header(index=9), None)
+            writer.write(0, new_entries)
+            fault = InjectedFault(step, is_crash, owners=[storage, writer])
+            has_succeeded = await self._commit_with(fault, writer)
+            storage, found = self._restart_after_crash(storage)
+            if has_succeeded or not fault.has_struck:
+                assert found == new, "a commit has succeeded, but its snapshot is not stored"
+            else:
+                assert found in (old, new), "an interrupted commit has lost the previous snapshot"
+            if not fault.has_struck:
+                return
+            await storage.tidy()
 
     @async_test
     async def test_two_databases_are_written_at_once(self) -> None:

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -42,12 +42,12 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> str:
 # -- the conformance suites ------------------------------------------------------------------------
 
 
-def run_suites(directory: Path, *options: str, change: tuple[str, str] | None = None) -> str:
-    """Run the tests of a copy of the example, in which one text is replaced; return the output."""
+def run_suites(directory: Path, *options: str, changes: Iterable[tuple[str, str]] = ()) -> str:
+    """Run the tests of a copy of the example, in which texts are replaced; return the output."""
     copy = shutil.copytree(EXAMPLE, directory / "copy", ignore=shutil.ignore_patterns("build"))
-    if change is not None:
-        (path,) = [path for path in copy.rglob("*.py") if change[0] in path.read_text()]
-        path.write_text(path.read_text().replace(*change))
+    for right, wrong in changes:
+        (path,) = [path for path in copy.rglob("*.py") if right in path.read_text()]
+        path.write_text(path.read_text().replace(right, wrong))
     command = [sys.executable, "-m", "pytest", "-qx", "--tb=line", "--show-capture=no", *options]
     environment = clean_environment(PYTHONPATH=str(ROOT), PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
     result = subprocess.run(
@@ -77,8 +77,60 @@ LATER = """in_thread=lambda *call: __import__("twisted.internet.task").internet.
 def test_a_storage_may_do_all_that_its_interface_allows(
     tmp_path: Path, change: tuple[str, str]
 ) -> None:
-    output = run_suites(tmp_path, "-p", "pytest_twisted", "-k", "TestStorage", change=change)
+    output = run_suites(tmp_path, "-p", "pytest_twisted", "-k", "TestStorage", changes=[change])
     assert output.endswith("status 0"), output
+
+
+BUFFERED_LOG = """
+    _buffer = ()
+    durable = property(lambda self: self.original.last.index + len(self._buffer) * 3)
+
+    def append(self, *arguments):
+        self._buffer += (arguments,)
+
+    def sync(self):
+        while self._buffer:
+            self.original.append(*self._buffer[0])
+            self._buffer = self._buffer[1:]
+        return self.original.sync()
+
+    def tick(self):"""
+STOP_FOLLOWING = """        elif self.primary is not None:
+            self._report(self.number, None)
+"""
+SAVE_EPOCH = """        if not voter.save_epoch(Epoch(state.number, 0)):
+            return
+"""
+
+
+@pytest.mark.parametrize(
+    ("test", "changes", "finding"),
+    [
+        ("without_a_sync", [("\n    def tick(self):", BUFFERED_LOG)], "FAILED"),
+        (
+            "atomic and crash",
+            [
+                (
+                    "transact(\n            *removals,",
+                    "transact(*removals) or self._storage.transact(",
+                )
+            ],
+            "has lost the previous snapshot",
+        ),
+        (
+            "atomic and error",
+            [("self.abort()\n            raise", "self.abort()")],
+            "its snapshot is not stored",
+        ),
+        ("step_down_on_any", [(STOP_FOLLOWING, "")], "rule 2"),
+        ("frozen_primary", [(STOP_FOLLOWING, ""), (SAVE_EPOCH, "")], "rule 3"),
+    ],
+    ids=["buffers", "deletes-first", "swallows", "follows-on", "follows-on-without-saving"],
+)
+def test_a_suite_finds_a_breach_of_the_central_rule(
+    tmp_path: Path, test: str, changes: list[tuple[str, str]], finding: str
+) -> None:
+    assert finding in run_suites(tmp_path, "-k", test, changes=changes)
 
 
 @pytest.mark.parametrize(
@@ -98,7 +150,7 @@ def test_a_storage_may_do_all_that_its_interface_allows(
 def test_a_suite_finds_a_mistake(
     tmp_path: Path, suite: str, right: str, wrong: str, finding: str
 ) -> None:
-    assert finding in run_suites(tmp_path, "-k", f"Test{suite}", change=(right, wrong))
+    assert finding in run_suites(tmp_path, "-k", f"Test{suite}", changes=[(right, wrong)])
 
 
 # -- real nodes ------------------------------------------------------------------------------------

@@ -33,11 +33,13 @@ from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 class TestDiskStorage(StorageConformance):
     def make(self) -> IStorage:
         self.files = SimulatedFiles()
-        return DiskStorage(self.files, maybeDeferred)
+        return DiskStorage(self.files, self.in_thread)
 
     def again(self, storage: IStorage) -> IStorage:
         self.files.restart(power_lost=True)
-        return opened(self.files)
+        restarted = DiskStorage(self.files, self.in_thread)
+        restarted.open()
+        return restarted
 
 
 @pytest.fixture
