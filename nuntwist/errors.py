@@ -292,9 +292,10 @@ def damaged_file(error: CorruptData, where: str) -> StartError:
     """
     if error.path.startswith("s3://"):
         return StartError(
-            f"{error}; nothing was changed: restore an earlier version of the object, or read from"
-            " a good copy with NUN_S3_READ_PREFIX. `nun-db oplog repair --set-aside ID` gives up"
-            " the database whose id is in the name of the object."
+            f"{error}; nothing was changed. Start a member whose replica set has a primary with a"
+            " new NUN_S3_PREFIX. On any other node, restore an earlier version of the object, or"
+            " read from a good copy with NUN_S3_READ_PREFIX. `nun-db oplog repair --set-aside ID`"
+            " gives up the database whose id is in the name of the object."
         )
     return StartError(
         f"{error}; nothing was changed: `nun-db oplog repair` says what can be done and what would"

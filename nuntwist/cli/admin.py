@@ -274,8 +274,8 @@ def status(node: RemoteNode, as_json: bool) -> int:
     """Show the members of the replica set: their roles, lag, connections and log size.
 
     A node reports only its own connections and log size; to see those of several nodes, list them
-    in --host, separated by commas. The exit status is 1 if a listed node cannot accept writes or
-    does not respond.
+    in --host, separated by commas. The exit status is 1 if a listed node cannot accept writes, does
+    not respond, has suspended its snapshots or its links, or has lost its S3 prefix.
     """
 
     def ask(url: str) -> State | client.NuntwistError:
@@ -307,6 +307,9 @@ def status(node: RemoteNode, as_json: bool) -> int:
         raise CliError("There is no primary, so writes are refused.")
     if failing := without_writes(states):
         raise CliError(f"Writes fail on {printable(', '.join(failing))}.")
+    if suspended := with_suspended_ties(states):
+        names = printable(", ".join(suspended))
+        raise CliError(f"The snapshots or the links of {names} have stopped; see PROBLEM.")
     if not as_json and not any(state["state"] == "primary" for state in states):
         remark("Only the primary knows the lag of all members: add its URL to --host or NUN_URL.")
     return int(bool(errors))
@@ -321,6 +324,13 @@ def without_writes(states: list[State]) -> list[str]:
         if state.get("obstacle"):
             found += [member for member in state["replicas"] if member["is_self"]]
     return sorted({member["address"] for member in found})
+
+
+def with_suspended_ties(states: list[State]) -> list[str]:
+    """Return the addresses of the nodes whose snapshots or links wait for an operator."""
+    found = [state for state in states if state.get("unsettled") or state.get("not_saving")]
+    members = [member for state in found for member in state["replicas"] if member["is_self"]]
+    return sorted({member["address"] for member in members})
 
 
 def _cells(row: dict[str, Any]) -> tuple[object, ...]:

@@ -26,9 +26,9 @@ FILE_NAME = "node.json"
 _WHOLE_LOG = (1 << 63) - 1
 """The value of ``copied_until`` from the detection of a copy until the log has been read."""
 UNSETTLED = (
-    "the data directory was copied or moved, so this node uses no S3 prefix and no links, and at a"
-    " new address contacts no member. If the original is gone for good, run nun-db declare moved;"
-    " otherwise run nun-db declare copy (docs/operations/staging.md)"
+    "the data directory was copied or moved, so this node writes no snapshots to S3 or to a plugin,"
+    " uses no links, and at a new address contacts no member. If the original is gone for good, run"
+    " nun-db declare moved; otherwise run nun-db declare copy (docs/reference/copies.md)"
 )
 
 
@@ -191,7 +191,7 @@ class NodeIdentity:
         if changed != self.hard_state:
             self._change(self.epoch, changed)
 
-    def become_copy(self, original: Ties, last_index: int) -> None:
+    def become_copy(self, node_id: int, original: Ties, last_index: int) -> None:
         """Give the node a new id, and forget its replica set, in one durable write.
 
         :param last_index: the last log index of the copied data.
@@ -206,7 +206,7 @@ class NodeIdentity:
             copied_until=last_index,
         )
         former_id = self.node_id
-        self.node_id = self.new_id()
+        self.node_id = node_id
         try:
             self._change(self.epoch, changed)
         except OSError:

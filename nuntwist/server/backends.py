@@ -15,7 +15,7 @@ from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.operations.plugin_calls import PluginCalls
-from nuntwist.server.copies import may_share_prefix
+from nuntwist.server.copies import SUSPENDED, may_share_prefix
 from nuntwist.server.data_loading import accept_loss, accept_torn_write
 from nuntwist.server.fatal_errors import exit_after_log_failure
 from nuntwist.server.plugin_backends import PluginOplog, PluginStorage
@@ -35,12 +35,14 @@ class Backends:
     """Creates a storage and a log, without opening them. The threads of a plugin are daemons, so
     that one which hangs cannot prevent the stop.
 
+    :param node_id: differs from that of ``identity`` at the first start of a declared copy.
     :param closing: stops the threads.
     """
 
     config: NodeConfig
     files: DiskFiles
     identity: NodeIdentity
+    node_id: int
     calls: PluginCalls
     reactor: Any
     closing: ExitStack
@@ -60,11 +62,18 @@ class Backends:
             files=self.files,
             in_thread=in_thread,
             is_new=self.identity.epoch == NO_EPOCH,
-            may_be_copy=may_share_prefix(self.config, self.identity, self.files),
-            node_id=self.identity.node_id,
+            may_be_copy=may_share_prefix(self.identity, self.files),
+            node_id=self.node_id,
         )
         storage = make_storage(setup)
-        return PluginStorage(storage, name, self.calls, in_thread) if is_plugin else storage
+        if not is_plugin:
+            return storage
+        wrapped = PluginStorage(storage, name, self.calls, in_thread)
+        has_same_id = self.node_id == self.identity.node_id
+        if self.identity.hard_state.unsettled and has_same_id and not self.config.oplog_url:
+            # Recovery cleans the storage up before the `CopyGuard` exists.
+            wrapped.suspend(SUSPENDED)
+        return wrapped
 
     def oplog(
         self,
@@ -89,7 +98,7 @@ class Backends:
         built_in = partial(
             FileOplog,
             self.files,
-            identity.node_id,
+            self.node_id,
             in_thread,
             config.max_oplog_bytes,
             config.durability,
@@ -100,6 +109,6 @@ class Backends:
         )
         if not is_plugin:
             return built_in()
-        setup = OplogSetup(config, identity.node_id, is_worker, in_thread, fatal, built_in)
+        setup = OplogSetup(config, self.node_id, is_worker, in_thread, fatal, built_in)
         oplog = make_oplog(setup) if factory is None else factory(*built_in.args)
         return PluginOplog(oplog, name, self.calls, fatal)

@@ -1,22 +1,27 @@
 """Keeps a node with a copied data directory from changing its original.
 
 A data directory has up to three *ties* to the world: the other members of its replica set, its S3
-prefix, and its linked sites. A copy has the same ties. :mod:`nuntwist.cluster.hard_state` detects a
-copy, but a directory that was moved file by file looks the same. So the node starts, and is
-*unsettled* until it learns which is the case::
+prefix or the storage of a plugin, and its linked sites. A copy has the same ties.
+:mod:`nuntwist.cluster.hard_state` detects a copy, but a directory that was moved file by file looks
+the same. So the node starts, and is *unsettled* until it learns which is the case::
 
                  ┌─ declared as moved, or caught up with a settled primary ─▶ keeps its ties
     unsettled ───┤
                  └─ declared as a copy ─▶ gets a new id, and never uses those ties
 
-An unsettled node suspends its uploads and its links. If it is a member, and has another address
-than its replica set knows, it also connects to no node (``BullyPeers.is_isolated``).
+An unsettled node suspends its uploads, the storage of a plugin, and its links. If it is a member,
+and has another address than its replica set knows, it also connects to no node
+(``BullyPeers.is_isolated``).
+
+Only a plugin knows where its storage writes. It tells a declared copy from the original by the node
+id, so a copy uses that storage only if the storage was created with the copy's new id.
 
 A clone of a whole disk is not detected. An operator declares it by the file ``copy.signal``.
 """
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from itertools import chain
 from typing import Final
@@ -31,35 +36,64 @@ from nuntwist.config import NodeConfig
 from nuntwist.database.link_state import SITE_KEY
 from nuntwist.errors import CommandError, StartError, storage_unavailable
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import Files
+from nuntwist.server.plugin_backends import PluginStorage
+from nuntwist.storage.data_directory import Files, replace_durably
 from nuntwist.storage.snapshots.stores.manifest import KNOWN
 
 SIGNAL: Final = "copy.signal"
 """The file that declares a data directory as a copy. The next start removes it."""
 SUSPENDED: Final = "the data directory was copied or moved; run nun-db declare on that node"
+NEEDS_RESTART: Final = (
+    "this node was declared as a copy, but its storage still has the id of the original; give the"
+    " storage a location of its own, and restart the node"
+)
 NOT_UNSETTLED: Final = (
     b"this node has nothing to declare: its data directory is not known as a copy, has no ties to"
     b" its original, or is declared already. For a clone of a whole disk, stop the clone, and"
     b" create the file copy.signal in its data directory"
 )
+_STORED_ID: Final = re.compile(rb"node id ([0-9a-f]{16})\n")
 
 _logger = Logger()
 
 
-def may_share_prefix(config: NodeConfig, identity: NodeIdentity, files: Files) -> bool:
-    """Whether the node may be a copy that is configured with the S3 prefix of its original.
+def starting_id(config: NodeConfig, identity: NodeIdentity, files: Files) -> int:
+    """Return the id that the node has after this start, which is a new one for a declared copy.
+
+    The new id is kept in the signal file until the start succeeds. So a failed start leaves the
+    identity as it was, and a storage that has recorded the new id accepts the next attempt.
 
     :raise StartError: if the directory is declared as a copy, but the node cannot be one.
     """
-    names = files.names()
-    if SIGNAL in names and (config.oplog_url or config.role == "reader"):
+    if SIGNAL not in files.names():
+        return identity.node_id
+    if config.oplog_url or config.role == "reader":
         raise StartError(
             f"The data directory has the file {SIGNAL}, but a reader or a node with NUN_OPLOG would"
             " join its original: make the copy from a backup (docs/operations/staging.md)."
         )
-    state = identity.hard_state
-    has_never_uploaded = state.original != Ties() and KNOWN not in names
-    return state.unsettled or SIGNAL in names or has_never_uploaded
+    try:
+        return _id_of_copy(identity, files)
+    except OSError as error:
+        raise StartError(f"The file {SIGNAL} cannot be written: {error.strerror}.") from None
+
+
+def _id_of_copy(identity: NodeIdentity, files: Files) -> int:
+    """Return the id in the signal file, after storing a new one if it has none."""
+    # The operator may have created the file as another user, and with any content.
+    with suppress(PermissionError), files.open_read(SIGNAL) as file:
+        if stored := _STORED_ID.fullmatch(file.read(64)):
+            return int(stored[1], 16)
+    node_id = identity.new_id()
+    replace_durably(files, SIGNAL, b"node id %016x\n" % node_id)
+    return node_id
+
+
+def may_share_prefix(identity: NodeIdentity, files: Files) -> bool:
+    """Whether the node is a declared copy that may still have the S3 prefix of its original."""
+    names = files.names()
+    has_never_uploaded = identity.hard_state.original != Ties() and KNOWN not in names
+    return SIGNAL in names or has_never_uploaded
 
 
 class CopyGuard:
@@ -76,8 +110,9 @@ class CopyGuard:
         self._identity = identity
         self._files = files
         self._bucket = node.snapshots.bucket
+        self._plugin_storage = node.storage if isinstance(node.storage, PluginStorage) else None
         if SIGNAL in files.names():
-            self._become_copy()
+            self._become_copy(_id_of_copy(identity, files))
             files.remove(SIGNAL)
         elif identity.hard_state.unsettled and not self._has_ties():
             identity.save(unsettled=False)
@@ -85,6 +120,7 @@ class CopyGuard:
             _logger.warn("{problem}", problem=UNSETTLED)
         elif self._prefix:
             identity.save(prefix=self._prefix)
+        self._starting_id = identity.node_id
         identity.listeners.append(self._apply)
         self._apply()
 
@@ -98,7 +134,7 @@ class CopyGuard:
             raise CommandError(NOT_UNSETTLED)
         try:
             if is_copy:
-                self._become_copy()
+                self._become_copy(self._identity.new_id())
             else:
                 self._identity.save(unsettled=False, prefix=self._prefix)
                 _logger.info("the data directory is declared as moved, so this node resumes")
@@ -116,7 +152,7 @@ class CopyGuard:
         members = own_members(self._replica.members, identity).members
         others = set(members.values()) - {self._node.info.address}
         has_prefix = identity.hard_state.prefix or KNOWN in self._files.names()
-        return bool(others or has_prefix or self._site_ids())
+        return bool(others or has_prefix or self._plugin_storage or self._site_ids())
 
     def _site_ids(self) -> frozenset[str]:
         """Return the ids under which the databases are linked with other sites."""
@@ -126,7 +162,7 @@ class CopyGuard:
         values += [entry[VALUE] for entry in unapplied if entry[KEY] == SITE_KEY]
         return frozenset(value.decode() for value in values if value)
 
-    def _become_copy(self) -> None:
+    def _become_copy(self, node_id: int) -> None:
         state = self._identity.hard_state
         set_id = decode_members(self._replica.members).set_id
         # A copy of a copy must also keep away from the first original.
@@ -135,7 +171,7 @@ class CopyGuard:
             prefixes=state.original.prefixes | {state.prefix},
             site_ids=state.original.site_ids | self._site_ids(),
         )
-        self._identity.become_copy(original, self._replica.last.index)
+        self._identity.become_copy(node_id, original, self._replica.last.index)
         # Without the hashes of the original's manifests, the node can replace none of them. This
         # also protects the prefix of a directory of release 2.3.0, which does not record its name.
         try:
@@ -163,11 +199,18 @@ class CopyGuard:
         if state.original != Ties() and not state.unsettled:
             # The stored jobs are the original's, which runs them too.
             self._node.job_oversight.note_restore(state.copied_until)
-        if self._bucket is None or not self._prefix:
-            return
-        if self._prefix in state.original.prefixes:
-            reason = (
-                f"{self._prefix} belongs to the original of this copy; restart with another"
-                " NUN_S3_PREFIX, or with NUN_STORAGE_STRATEGY=disk"
-            )
-        self._bucket.suspend(reason)
+        snapshots = self._node.snapshots
+        was_suspended = snapshots.suspension is not None
+        if self._plugin_storage is not None:
+            has_new_id = self._identity.node_id != self._starting_id
+            self._plugin_storage.suspend(NEEDS_RESTART if has_new_id else reason)
+        elif self._bucket is not None and self._prefix:
+            if self._prefix in state.original.prefixes:
+                reason = (
+                    f"{self._prefix} belongs to the original of this copy; restart with another"
+                    " NUN_S3_PREFIX, or with NUN_STORAGE_STRATEGY=disk"
+                )
+            self._bucket.suspend(reason)
+        if was_suspended and snapshots.suspension is None:
+            # This saves the writes of the suspension, or shows at once that the prefix is taken.
+            snapshots.make_due()

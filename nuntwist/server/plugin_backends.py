@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.logger import Logger
 from twisted.python.components import proxyForInterface
 from twisted.python.failure import Failure
@@ -124,7 +124,10 @@ class _Backend:
 
 @implementer(IStorage)
 class PluginStorage(_Backend):
-    """The storage of a plugin; :class:`nuntwist.interfaces.IStorage` describes the methods."""
+    """The storage of a plugin; :class:`nuntwist.interfaces.IStorage` describes the methods.
+
+    :ivar suspended: why the storage must not be changed; None if it may be.
+    """
 
     _interface = IStorage
     _noun = "storage"
@@ -134,6 +137,11 @@ class PluginStorage(_Backend):
     ) -> None:
         super().__init__(original, name, calls)
         self._in_thread = in_thread
+        self.suspended: str | None = None
+
+    def suspend(self, reason: str | None) -> None:
+        """Stop changing the storage, for a reason that operators see; None resumes."""
+        self.suspended = reason
 
     @property
     def held(self) -> dict[int, SnapshotHeader]:
@@ -165,16 +173,20 @@ class PluginStorage(_Backend):
             with self.guarded(method, StartError, CorruptData):
                 yield
         except (CorruptData, StorageUnavailable) as error:
-            # The usual advice does not apply, because `nun-db oplog repair` knows no plugins.
+            # `nun-db oplog repair`, which is the usual advice, cannot repair a plugin's storage.
             raise StartError(
                 f"The snapshots in the {self._label} cannot be read: {error}. Nothing was changed;"
                 " repair that storage, or restore a backup on a new node."
             ) from None
 
     def tidy(self) -> Deferred[None]:
+        if self.suspended:
+            return succeed(None)
         return self.wait_for("tidy", self.original.tidy).addErrback(self._log_failure)
 
     def begin(self, header: SnapshotHeader, changed: Collection[int] | None) -> ISnapshotWriter:
+        if self.suspended:
+            raise StorageUnavailable(self.suspended)
         expected = () if changed is None else (ValueError,)
         with self.guarded("begin", *expected):
             writer = self.original.begin(header, changed)
@@ -185,6 +197,9 @@ class PluginStorage(_Backend):
         return self.wait_for("finish_round", self.original.finish_round)
 
     def drop(self, database_id: int) -> Deferred[None]:
+        if self.suspended:
+            # The snapshot stays in ``held``, so a later round drops it.
+            return succeed(None)
         dropped = self.wait_for("drop", lambda: self.original.drop(database_id))
         return dropped.addErrback(self._log_failure)
 

@@ -55,6 +55,7 @@ from nuntwist.operations.writes.conflicts import DecidedConflicts
 from nuntwist.server.backends import Backends
 from nuntwist.server.client_ports import ClientPorts, check_keys_for_workers
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
+from nuntwist.server.copies import starting_id
 from nuntwist.server.data_loading import load_data
 from nuntwist.server.deleted_files import DeletedFiles
 from nuntwist.server.fatal_errors import exit_after_exception
@@ -312,8 +313,7 @@ class DatabaseService(MultiService):
         await self.replicas.stop()
         # Scheduled snapshots run until here, because they make room in a full log.
         await self._schedule.stopService()
-        # A failure of the final snapshot can be ignored: it is already reported, and the operation
-        # log still has all data.
+        # A failure of the final snapshot is already reported, and the log still has all data.
         with self.closing, contextlib.suppress(CommandError):
             await self._last_snapshot()
         if self._oplog.failed is None:
@@ -373,11 +373,12 @@ class DatabaseService(MultiService):
         files = self.files
         self._budget = memory_budget(config, has_app_process=setup.has_app_process)
         identity = NodeIdentity(files, random.SystemRandom())
+        node_id = starting_id(config, identity, files)
         state_file.clean_up(files)
         remove_worker_data(config.dbs_dir)
         self._writing = self._threads("writing")
         calls = PluginCalls(setup.counters, self.clock, setup.time_limit)
-        backends = Backends(config, files, identity, calls, self.reactor, self.closing)
+        backends = Backends(config, files, identity, node_id, calls, self.reactor, self.closing)
         self._storage = backends.storage(self._writing)
         self._oplog = backends.oplog(
             self._storage, self._oplog_factory, self._budget.queue, self.is_worker
@@ -402,7 +403,7 @@ class DatabaseService(MultiService):
                 config.user.encode(),
                 config.password.encode(),
                 int(self.clock.wall() * 1000),
-                node_id=identity.node_id,
+                node_id=node_id,
                 public_id=self._public_id(),
             ),
             oplog=self._oplog,

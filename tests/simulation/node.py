@@ -263,7 +263,7 @@ class SimulatedNode:
         from nuntwist.storage.snapshots.stores.s3 import BucketCopy
 
         is_new = identity.epoch == NO_EPOCH
-        may_be_copy = may_share_prefix(self._config, identity, self.disk)
+        may_be_copy = may_share_prefix(identity, self.disk)
         return BucketCopy(
             self.disk, is_new, source, self.prefix, inflight=1, may_be_copy=may_be_copy
         )

@@ -35,7 +35,7 @@ as using a copied data directory. The delay avoids a false report after a restar
 process's connection lingers briefly."""
 ONE_IS_A_COPY: Final = (
     "One of the two data directories is a copy. Stop the copy, and restart the original if it is"
-    " the refused one. To use the copy, see docs/operations/staging.md"
+    " the refused one. To use the copy, see docs/reference/copies.md"
 )
 
 

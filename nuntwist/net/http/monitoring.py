@@ -40,7 +40,6 @@ from twisted.web.server import NOT_DONE_YET, Request
 
 from nuntwist import __version__
 from nuntwist.base.addresses import in_short, is_loopback
-from nuntwist.base.log_entry import stamp_milliseconds
 from nuntwist.base.metrics import BOUNDS, EVENTS, FunctionTotals
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
@@ -280,9 +279,7 @@ class Monitoring(Resource):
         yield "log_pending_operations", "Entries not yet as durable as configured.", pending
         yield "log_failing", "1 while the disk is full or broken, so that writes fail.", failing
 
-        # ``snapshot_at`` is zero after a restart, so also consider the snapshot loaded at startup.
-        last = max(counters.snapshot_at, stamp_milliseconds(catalogue.admin.saved_stamp) / 1e3)
-        if last:
+        if last := counters.snapshot_at:
             name = "snapshot_last_success_timestamp_seconds"
             yield name, "When the last round of snapshots succeeded, in seconds since 1970.", last
         took = counters.snapshot_seconds

@@ -73,6 +73,7 @@ class StatusOperations:
             workers=self.workers(),
             memory_warning=self.catalogue.memory.warning,
             accounts_failing=self.counters.accounts_failing,
+            not_saving=self.snapshots.why_not_saving is not None,
             warnings=[
                 *replica_set.warnings(),
                 *upload_warnings,

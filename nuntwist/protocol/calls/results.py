@@ -348,6 +348,7 @@ class SetState(NamedTuple):
     :ivar workers: the worker processes of this node.
     :ivar memory_warning: says that the data is near its memory limit, or at it; otherwise None.
     :ivar accounts_failing: whether the node runs an accounts server that does not respond.
+    :ivar not_saving: whether its snapshots are suspended, or its S3 prefix is taken.
     :ivar warnings: what else needs an operator, each with advice.
     """
 
@@ -362,6 +363,7 @@ class SetState(NamedTuple):
     workers: Sequence[WorkerView]
     memory_warning: str | None
     accounts_failing: bool
+    not_saving: bool
     warnings: Sequence[str]
 
 

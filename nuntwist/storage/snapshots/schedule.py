@@ -57,6 +57,8 @@ class Schedule(Timer):
         now = self._clock.seconds()
         if self._round is not None or now < self._not_before:
             return
+        if self._snapshots.is_storage_suspended:
+            return
         if now >= self._next or self._snapshots.is_due() or self._snapshots.log_is_full():
             self._round = self._snapshots.take_changed()
             self._round.addCallbacks(self._done, self._failed)

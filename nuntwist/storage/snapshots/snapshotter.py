@@ -117,12 +117,28 @@ class Snapshotter(NodePart):
         """The copy of the snapshots in S3; None if there is none."""
         return None if self._disk is None else self._disk.copy
 
+    @property
+    def is_storage_suspended(self) -> bool:
+        """Whether no snapshot can be taken, because the storage of a plugin is suspended."""
+        return getattr(self._storage, "suspended", None) is not None
+
+    @property
+    def suspension(self) -> str | None:
+        """Why the uploads to S3 or the storage of a plugin are suspended; None if neither is."""
+        bucket_reason = None if self.bucket is None else self.bucket.suspended
+        return getattr(self._storage, "suspended", None) or bucket_reason
+
+    @property
+    def why_not_saving(self) -> str | None:
+        """Why no snapshot leaves this node until an operator acts; None if there is no such
+        reason. A failure that may pass by itself, such as an outage of S3, does not count."""
+        return self.suspension or (None if self.bucket is None else self.bucket.conflict)
+
     def warnings(self) -> list[str]:
         """Say why the snapshots are not written or not uploaded."""
-        bucket = self.bucket
-        reason = bucket and (bucket.suspended or bucket.conflict)
-        if reason:
-            return [f"snapshots are not uploaded: {reason}"]
+        if reason := self.why_not_saving:
+            verb = "written" if self.is_storage_suspended else "uploaded"
+            return [f"snapshots are not {verb}: {reason}"]
         return [f"the latest snapshot has failed: {self._last_error}"] if self._last_error else []
 
     # -- starting a round --------------------------------------------------------------------
@@ -136,6 +152,8 @@ class Snapshotter(NodePart):
         :return: fires with None when all are on the disk; fails with CommandError if one could not
             be written (its previous snapshot stays).
         """
+        if self.is_storage_suspended:
+            return fail(CommandError(storage_unavailable(self.suspension)))
         return self._lock.run(self._round, databases, whole).addErrback(self._failed)
 
     def take_for_client(self, databases: Sequence[StoredDatabase], whole: bool) -> Deferred[None]:
@@ -160,13 +178,12 @@ class Snapshotter(NodePart):
 
     def take_and_upload(self, databases: Sequence[StoredDatabase], whole: bool) -> Deferred[None]:
         """Like :meth:`take_for_client`, but also fail if the uploads to S3 are suspended."""
+        return self.take_for_client(databases, whole).addCallback(lambda _: self._check_upload())
 
-        def check_upload(_: None) -> None:
-            if self.bucket is not None and self.bucket.suspended:
-                reason = f"the snapshots are on the disk, but not in S3: {self.bucket.suspended}"
-                raise CommandError(storage_unavailable(reason))
-
-        return self.take_for_client(databases, whole).addCallback(check_upload)
+    def _check_upload(self) -> None:
+        if self.suspension is not None:
+            reason = f"the snapshots are on the disk, but not in S3: {self.suspension}"
+            raise CommandError(storage_unavailable(reason))
 
     def take_changed(self) -> Deferred[None]:
         """Take a snapshot of ``$admin`` and of every database that has changed since its last one.
@@ -179,10 +196,29 @@ class Snapshotter(NodePart):
         return self.take([admin])
 
     async def take_last(self) -> None:
-        """Take the final snapshots at a clean shutdown, and rewrite any whose files are damaged."""
+        """Take the final snapshots at a clean shutdown, and rewrite any whose files are damaged.
+        Log whether they have reached S3 or the storage of a plugin.
+
+        :raise CommandError: if they have not, or could not be written.
+        """
         if self.checks is not None:
             await self.checks.verify_at_stop()
-        await self.take_changed()
+        target = None if self.bucket is None else self.bucket.target
+        try:
+            await self.take_changed()
+            self._check_upload()
+        except CommandError as error:
+            # Otherwise the error of the round says all, because the data directory is the storage.
+            if target is not None or not isinstance(self._storage, DiskStorage):
+                self._logger.error(
+                    "the node stops without saving its last snapshots in {place}, so keep its data"
+                    " directory, which has the newest writes: {error}",
+                    place="its storage" if target is None else target.uri(),
+                    error=error.error.text,
+                )
+            raise
+        if target is not None:
+            self._logger.info("the last snapshots are in {place}", place=target.uri())
 
     def take_if_due(self) -> Deferred[None]:
         """Take snapshots if the log has grown so much that a replay would take long."""
@@ -206,7 +242,7 @@ class Snapshotter(NodePart):
         elif self._catalogue.admin.saved_index < self._journal.visible:
             # A plugin's storage may outlive the log, and a restore may have replaced the database.
             # A round saves the replacement before it removes this snapshot.
-            self._make_due()
+            self.make_due()
 
     def stop(self) -> None:
         """Abandon snapshots that wait for their writes to be committed."""
@@ -239,15 +275,21 @@ class Snapshotter(NodePart):
         for number in sorted(self._storage.held):
             await self._storage.drop(number)
         self._has_obsolete = bool(self._storage.held)
-        self._make_due()
+        self.make_due()
 
-    def _make_due(self) -> None:
+    def make_due(self) -> None:
+        """Have the next round begin as soon as possible."""
         self._taken_at = -self._limits.replay
 
     def after_recovery(self) -> None:
-        """After a restart, count the log that no snapshot covers as growth since the last
-        snapshots, so that it can trigger new ones. Otherwise a node that always restarts before its
-        first periodic snapshot would fill its log."""
+        """After a restart, publish the time of the last snapshots, and count the log that they do
+        not cover as growth since then, so that it can trigger new ones. Otherwise a node that
+        always restarts before its first periodic snapshot would fill its log."""
+        stamp = self._catalogue.admin.saved_stamp
+        if self.bucket is not None and self.bucket.target is not None:
+            # The snapshots on the disk may never have been uploaded.
+            stamp = self.bucket.uploaded_stamp
+        self._counters.snapshot_at = stamp_milliseconds(stamp) / 1000.0
         oplog = self._journal.oplog
         beyond = max(0, oplog.last.index - max(0, self.covered()))
         self._taken_at = -(oplog.size * beyond // max(1, oplog.count))
@@ -264,6 +306,8 @@ class Snapshotter(NodePart):
     def is_due(self) -> bool:
         """Whether the log has grown so much since the last snapshots that a replay would be
         slow, or a snapshot is damaged."""
+        if self.is_storage_suspended:
+            return False
         if self.checks is not None and self.checks.damaged:
             return True
         appended: int = self._journal.oplog.appended
@@ -311,12 +355,15 @@ class Snapshotter(NodePart):
             # Check the S3 bucket last, so that an outage of S3 does not delay the local snapshots.
             await self.checks.list_bucket()
             await self.checks.repair(self._write_bases)
+        is_uploaded = self.suspension is None
         await self._storage.finish_round()
         self._last_error = None
-        self._counters.snapshots_taken += 1
         self._counters.prefix_taken = False
         self._counters.snapshot_seconds = self._scheduler.seconds() - began
-        self._counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
+        # A round without its upload protects nothing from the loss of the machine.
+        if is_uploaded:
+            self._counters.snapshots_taken += 1
+            self._counters.snapshot_at = stamp_milliseconds(self._journal.stamps.wall()) / 1000.0
 
     async def _write_bases(self, numbers: set[int]) -> None:
         by_id = self._catalogue.by_id

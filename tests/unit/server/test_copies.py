@@ -6,15 +6,17 @@ import errno
 import random
 from collections.abc import Callable
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
+from nuntwist.cli.admin import with_suspended_ties
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
-from nuntwist.errors import StartError
-from nuntwist.server.copies import SIGNAL, may_share_prefix
+from nuntwist.errors import CommandError, StartError, StorageUnavailable
+from nuntwist.server.copies import SIGNAL, starting_id
 from nuntwist.storage.data_directory import MemoryFiles
 from tests.simulation.clients.host import url_of
 from tests.support.memory_sets.fleet import THREE, USE, Fleet
@@ -208,14 +210,94 @@ def test_a_copy_does_not_take_a_prefix_that_its_original_has_yet_to_write() -> N
 
 def test_an_old_directory_that_is_declared_as_moved_replaces_no_newer_snapshots() -> None:
     fleet = production(single_node)
-    fleet.copy(ORIGINAL, COPY)
+    directory(fleet)
     fleet.write(ORIGINAL)
     fleet.upload(ORIGINAL)
     newer = dict(fleet.prefix(ORIGINAL).objects)
-    fleet.start(COPY)
     fleet.do(COPY, "declare-directory moved")
-    assert "old copy" in fleet.ask(COPY, "snapshot true shop")[0]
+    fleet.run(2.0)
+    assert "run nun-db backup before you stop this node" in fleet.problem(COPY)
+    assert with_suspended_ties([fleet.state(COPY)]) == ["node-9:3014"]
     assert fleet.prefix(ORIGINAL).objects == newer
+
+
+def test_an_old_directory_is_refused_at_its_start_until_it_is_a_copy() -> None:
+    fleet = production(single_node)
+    old = fleet.copy(ORIGINAL, COPY)
+    fleet.write(ORIGINAL)
+    fleet.upload(ORIGINAL)
+    with pytest.raises(StartError, match=r"a new NUN_S3_PREFIX.*copy\.signal"):
+        old.start()
+    old.disk.create(SIGNAL)
+    old.start()
+    assert fleet.keys(COPY) == fleet.ledger[:1]
+
+
+def last_snapshots(fleet: Fleet, place: int) -> list[tuple[str, str]]:
+    """Take the snapshots of a stop, and return the level and the text of what that logs."""
+    with capturedLogs() as events:
+        taken = Deferred.fromCoroutine(fleet.nodes[place].node.snapshots.take_last())
+        taken.addErrback(lambda failure: failure.trap(CommandError))
+        fleet.run(0.5)
+    return [(event["log_level"].name, formatEvent(event)) for event in events]
+
+
+@pytest.mark.parametrize("make_copy", [directory, declared_directory])
+def test_a_node_that_uploads_nothing_does_not_look_healthy(
+    make_copy: Callable[[Fleet], None],
+) -> None:
+    fleet = production(single_node)
+    uploaded_at = fleet.nodes[ORIGINAL].node.counters.snapshot_at
+    fleet.run(5.0)
+    make_copy(fleet)
+    for _ in range(2):
+        fleet.write(COPY)
+        ((level, text),) = last_snapshots(fleet, COPY)
+        assert (level, "keep its data directory" in text) == ("error", True)
+        assert fleet.nodes[COPY].node.counters.snapshot_at <= uploaded_at
+        assert with_suspended_ties([fleet.state(ORIGINAL), fleet.state(COPY)]) == ["node-9:3014"]
+        fleet.restart(COPY)
+
+
+def test_a_moved_node_uploads_as_soon_as_it_is_declared() -> None:
+    fleet = production(single_node)
+    uploaded_at = fleet.nodes[ORIGINAL].node.counters.snapshot_at
+    fleet.run(5.0)
+    directory(fleet)
+    counters = fleet.nodes[COPY].node.counters
+    assert counters.snapshot_at == pytest.approx(uploaded_at, abs=1.0)
+    fleet.do(COPY, "declare-directory moved")
+    fleet.run(2.0)
+    assert counters.snapshot_at > uploaded_at + 5.0
+    assert with_suspended_ties([fleet.state(COPY)]) == []
+    assert last_snapshots(fleet, COPY) == [("info", "the last snapshots are in s3://bucket/node-1")]
+
+
+def test_an_outage_of_s3_stops_the_metric_but_needs_no_operator_until_the_stop() -> None:
+    fleet = production(single_node)
+    counters = fleet.nodes[ORIGINAL].node.counters
+    uploaded_at = counters.snapshot_at
+    fleet.run(5.0)
+    fleet.write(ORIGINAL)
+    with patch.object(fleet.prefix(ORIGINAL), "put", side_effect=StorageUnavailable("it is down")):
+        assert "keep its data directory" in last_snapshots(fleet, ORIGINAL)[-1][1]
+        assert "it is down" in fleet.problem(ORIGINAL)
+        assert with_suspended_ties([fleet.state(ORIGINAL)]) == []
+    fleet.restart(ORIGINAL)
+    assert fleet.nodes[ORIGINAL].node.counters.snapshot_at <= uploaded_at
+
+
+def test_a_declared_copy_keeps_its_new_id_through_failed_starts() -> None:
+    files = MemoryFiles()
+    original_id = NodeIdentity(files, random.Random(1)).node_id
+    files.create(SIGNAL)
+    ids = {
+        starting_id(NodeConfig(), NodeIdentity(files, random.Random(seed)), files)
+        for seed in (2, 3)
+    }
+    assert len(ids - {original_id}) == 1
+    files.remove(SIGNAL)
+    assert starting_id(NodeConfig(), NodeIdentity(files, random.Random(4)), files) == original_id
 
 
 def test_an_original_shows_that_its_prefix_was_taken_until_it_is_free_again() -> None:
@@ -354,6 +436,7 @@ def test_links_are_suspended_in_both_directions_and_say_so(copied: int) -> None:
     fleet.link(ORIGINAL, OTHER_SITE)
     fleet.write(ORIGINAL)
     fleet.copy(copied, copied).start()
+    assert with_suspended_ties([fleet.state(copied)]) == [f"node-{copied}:3014"]
     fleet.write(ORIGINAL)
     fleet.run(2.0)
     assert fleet.keys(OTHER_SITE) == fleet.ledger[:1]
@@ -390,4 +473,4 @@ def test_a_node_that_would_join_its_original_cannot_be_declared(settings: Any) -
     files = MemoryFiles()
     files.create(SIGNAL)
     with pytest.raises(StartError, match="make the copy from a backup"):
-        may_share_prefix(NodeConfig(**settings), NodeIdentity(files, random.Random(1)), files)
+        starting_id(NodeConfig(**settings), NodeIdentity(files, random.Random(1)), files)

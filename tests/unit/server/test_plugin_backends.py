@@ -108,6 +108,26 @@ def test_a_replaced_database_keeps_its_snapshot_until_its_successor_has_one() ->
     assert sorted(plugged.disk.held) == [0, plugged.node.node.catalogue.by_name[b"d"].number]
 
 
+def test_a_suspended_storage_is_not_changed_and_catches_up_afterwards() -> None:
+    plugged = Plugged()
+    plugged.snapshot()
+    changes = Mock()
+    plugged.faults.update(dict.fromkeys(("tidy", "begin", "finish_round", "drop"), changes))
+    plugged.storage.suspend("it may be a copy")
+    snapshots = plugged.node.node.snapshots
+    plugged.node.admin("drop-db d", "create-db e t")
+    plugged.storage.tidy()
+    snapshots.run_exclusively(snapshots.discard_all)
+    assert "it may be a copy" in plugged.snapshot()[0]
+    assert "snapshots are not written: it may be" in plugged.node.admin().ask("cluster-state json")
+    assert not changes.called
+    assert not snapshots.is_due()
+    plugged.faults.clear()
+    plugged.storage.suspend(None)
+    assert plugged.snapshot() == ["ok"]
+    assert [header.name for header in plugged.disk.held.values()] == [b"e", b"$admin"]
+
+
 def test_a_storage_is_closed_only_after_the_work_in_its_thread() -> None:
     order = Mock(thread=Mock(side_effect=execute))
     order.attach_mock(order.thread, "thread")

@@ -32,9 +32,10 @@ class StorageSetup:
     :ivar in_thread: ``in_thread(function, *arguments)`` returns a Deferred of the call's result.
         For a plugin, all calls run in one thread, in order.
     :ivar is_new: whether the node has never had data.
-    :ivar may_be_copy: whether the data directory may be a copy of that of another node, whose
-        remote snapshots the storage must not change.
-    :ivar node_id: the id of the node, which lasts as long as its data directory.
+    :ivar may_be_copy: whether the data directory is a declared copy that has never uploaded to S3.
+        A plugin needs only ``node_id`` to tell a copy from its original.
+    :ivar node_id: the id of the node. A moved data directory keeps it, and a declared copy has a
+        new one.
     """
 
     config: NodeConfig

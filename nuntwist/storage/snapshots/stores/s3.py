@@ -63,6 +63,8 @@ STOP_SILENCE_SECONDS: Final = 10
 DELETED_AT_ONCE: Final = 1_000
 """The maximum number of objects in one DeleteObjects request."""
 
+_TAKEN_RUNBOOK: Final = '"The prefix was taken" in docs/operations/s3.md'
+
 _T = TypeVar("_T")
 
 _REASONS: Final = {
@@ -319,6 +321,8 @@ class BucketCopy:
     :ivar suspended: why nothing is uploaded; None if uploads are allowed.
     :ivar conflict: says that ``target`` holds the snapshots of another node; None if it did not
         when it was last read.
+    :ivar uploaded_stamp: the timestamp of this node's newest snapshot in ``target`` when that was
+        last read; 0 if it is unknown.
     """
 
     _logger = Logger()
@@ -332,6 +336,7 @@ class BucketCopy:
     may_be_copy: bool = False
     suspended: str | None = None
     conflict: str | None = None
+    uploaded_stamp: int = 0
     _known: set[str] = field(default_factory=set)
     _stored: str = ""
     _tag: str | None = None
@@ -361,7 +366,13 @@ class BucketCopy:
             if self.target is not None and not self.may_be_copy:
                 self._read(self.target)
         except StorageUnavailable as error:
-            raise StartError(f"{error}.") from None
+            if self.target is None or self.conflict is None:
+                raise StartError(f"{error}.") from None
+            raise StartError(
+                f"{_taken(self.target)}: start this node with a new NUN_S3_PREFIX, and see"
+                f" {_TAKEN_RUNBOOK}. If the directory is a copy for tests, also create the file"
+                " copy.signal in it."
+            ) from None
         except OSError as error:
             raise StartError(
                 f"Snapshots from S3 cannot be written to the data directory: {error.strerror}."
@@ -376,6 +387,17 @@ class BucketCopy:
         self._known = set()
         self._is_owner = False
         self._there = None
+
+    def uploaded_ids(self) -> set[int]:
+        """Return the ids of the databases that have snapshots in ``target``, from whichever node.
+
+        :raise StorageUnavailable: if the bucket cannot be read.
+        :raise CorruptData: if its manifest is damaged.
+        """
+        if self.target is None or (found := self.target.get(MANIFEST)) is None:
+            return set()
+        snapshots = decode(found[0], self.target.uri(MANIFEST))
+        return {snapshot.header.database_id for snapshot in snapshots}
 
     def _download(self, source: Prefix) -> None:
         found = source.get(MANIFEST)
@@ -436,14 +458,13 @@ class BucketCopy:
             if is_own:
                 snapshots = decode(found[0], target.uri(MANIFEST))
                 self._listed = {name for snapshot in snapshots for name in snapshot.files[1:]}
+                self.uploaded_stamp = max((one.header.stamp for one in snapshots), default=0)
             self._is_owner = is_own or (self._is_owner and _is_damaged(found[0]))
             if not self._is_owner:
                 self._there = None
                 self.conflict = (
-                    f"the snapshots in {target.uri()} are not those of this data directory: another"
-                    " node writes there, or the directory is an old copy. Each may have writes"
-                    " that the other lacks, so keep both: choose another NUN_S3_PREFIX, and see"
-                    ' "The prefix was taken" in docs/operations/s3.md'
+                    f"{_taken(target)}: run nun-db backup before you stop this node, and"
+                    f" see {_TAKEN_RUNBOOK}"
                 )
                 raise StorageUnavailable(self.conflict)
         self.conflict = None
@@ -531,6 +552,14 @@ class BucketCopy:
         """Close the connections."""
         for bucket in filter(None, {self.source, self.target}):
             bucket.close()
+
+
+def _taken(target: Prefix) -> str:
+    return (
+        f"the snapshots in {target.uri()} are not those of this data directory: another node writes"
+        " there, or the directory is an old copy. Each may have writes that the other lacks, so"
+        " keep both"
+    )
 
 
 def _without(snapshots: list[Snapshot], names: Collection[str]) -> list[Snapshot]:

@@ -16,6 +16,7 @@ class Rounds:
     def __init__(self) -> None:
         self.begun: list[Deferred[None]] = []
         self.due = self.full = False
+        self.is_storage_suspended = False
 
     def take_changed(self) -> Deferred[None]:
         self.due = False
@@ -81,6 +82,16 @@ def test_the_first_round_starts_immediately_if_that_is_requested(
 ) -> None:
     schedule = Schedule(rounds, clock, 300.0, now=True)  # type: ignore[arg-type]
     schedule.startService()
+    assert len(rounds.begun) == 1
+
+
+def test_no_round_starts_while_the_storage_is_suspended(rounds: Rounds, clock: Clock) -> None:
+    rounds.is_storage_suspended = True
+    Schedule(rounds, clock, 300.0, now=True).startService()  # type: ignore[arg-type]
+    clock.advance(400.0)
+    assert rounds.begun == []
+    rounds.is_storage_suspended = False
+    clock.advance(1.0)
     assert len(rounds.begun) == 1
 
 
