@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,10 +16,12 @@ from nuntwist.base.log_entry import (
     Epoch,
 )
 from nuntwist.cli.output import CliError, shown
+from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.storage.data_directory import DiskFiles, Files
 from nuntwist.storage.oplog.flushed_index import read_flushed
 from nuntwist.storage.oplog.inspect import Moment
 from nuntwist.storage.oplog.segment import Segment, segments_in
+from nuntwist.storage.snapshots.stores.kinds import BUILT_IN_STORAGES
 from nuntwist.storage.snapshots.stores.manifest import MANIFEST, WRITTEN
 
 ASK_REPAIR: Final = "nun-db oplog repair shows how to repair it."
@@ -73,7 +76,8 @@ def open_directory(
     try:
         files = DiskFiles(directory, create=False)
         if name is None and not segments_in(files):
-            if not (snapshot_files(files) or read_flushed(files) or may_be_empty):
+            has_had_log = snapshot_files(files) or read_flushed(files) or plugin_name(files)
+            if not (has_had_log or may_be_empty):
                 raise CliError(f"There is no operation log in {directory}.")
             if not repairing:
                 raise CliError(f"The operation log in {directory} is missing: {ASK_REPAIR}")
@@ -93,6 +97,14 @@ def snapshot_files(files: Files) -> tuple[str, ...]:
     lists."""
     names = files.names()
     return tuple(n for kind in (WRITTEN, MANIFEST) for n in names if kind.fullmatch(n))
+
+
+def plugin_name(files: Files) -> str | None:
+    """Return the name of the plugin that has the node's snapshots; None for a built-in storage."""
+    if FILE_NAME not in files.names():
+        return None
+    name = NodeIdentity(files, random.SystemRandom()).hard_state.storage
+    return None if name in ("", *BUILT_IN_STORAGES) else name
 
 
 def incomplete_text(segment: Segment) -> str:

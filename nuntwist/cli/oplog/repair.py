@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
 import click
-from twisted.internet.defer import execute
+from twisted.internet.defer import execute, maybeDeferred
 from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import (
@@ -20,14 +20,17 @@ from nuntwist.base.log_entry import (
 from nuntwist.cli.oplog.common import (
     data_directory,
     open_directory,
+    plugin_name,
     snapshot_files,
 )
 from nuntwist.cli.oplog.set_aside import check_allowed, check_names, download_others, set_aside
 from nuntwist.cli.output import CliError, complain, flush, say
+from nuntwist.cli.plugin_storage import open_plugin_storage
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
-from nuntwist.errors import CorruptData, StorageUnavailable
-from nuntwist.interfaces import SnapshotHeader
+from nuntwist.config import make_config
+from nuntwist.errors import CorruptData, StartError, StorageUnavailable
+from nuntwist.interfaces import IStorage, SnapshotHeader
 from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.record import Newer
 from nuntwist.storage.oplog.repair import Held, RepairPlan, carry_out, plan
@@ -35,6 +38,7 @@ from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.inspect import SnapshotReport, snapshot_reports
 from nuntwist.storage.snapshots.stores.manifest import KNOWN, NEWER
 
+NOT_DAMAGED = "The log is not damaged; nothing was changed."
 NOT_CHANGED = "Nothing was changed: copy the data directory, then add --yes to do it."
 
 
@@ -53,7 +57,8 @@ def repair(yes: bool, names: tuple[str, ...]) -> int:
     The log may be damaged, missing, or end before its snapshots. A damaged log is truncated where
     the damage begins; if the snapshots are newer than the rest, a new log starts after them. The
     truncated part is saved in files with .cut- in their names, but the node loses those writes.
-    Without --yes, only print the plan. Stop the node and copy its data directory first.
+    Without --yes, only print the plan. Stop the node and copy its data directory first. If a plugin
+    stores the snapshots, run this with the node's settings.
     """
     with open_directory(repairing=True, may_be_empty=bool(names)) as files, _as_owner():
         files.lock()
@@ -78,8 +83,8 @@ def _as_owner() -> Iterator[None]:
         yield
 
 
-def _held(files: Files, reports: Sequence[SnapshotReport]) -> Held:
-    """Read the intact snapshots, to find out up to which log index they reach.
+def _held(storage: IStorage) -> Held:
+    """Read the snapshots of an open storage, to find out up to which log index they reach.
 
     :raise CorruptData: if one is damaged.
     :raise StartError: if they cannot be read.
@@ -95,21 +100,51 @@ def _held(files: Files, reports: Sequence[SnapshotReport]) -> Held:
 
     def entries(log_entries: Sequence[LogEntry]) -> None:
         nonlocal last
-        last = max(last, *(entry[INDEX] for entry in log_entries))
+        last = max([last, *(entry[INDEX] for entry in log_entries)])
 
+    failures: list[Failure] = []
+    maybeDeferred(storage.load, database, entries).addErrback(failures.append)
+    if failures:
+        failures[0].raiseException()
+    return Held(covered, last)
+
+
+def _held_in_directory(files: Files, reports: Sequence[SnapshotReport]) -> Held:
+    """Like :func:`_held`, for the intact snapshots in the data directory."""
     storage = DiskStorage(files, execute)
+    admin_index = 0
     for report in reports:
         if report.snapshot is not None and report.damage is None:
             storage.snapshots[report.number] = report.snapshot
-        elif report.snapshot is not None and report.number == ADMIN_ID:
-            # Use the header of the $admin snapshot even though its data is damaged, because
+        if report.snapshot is not None and report.number == ADMIN_ID:
+            # Use the header of the $admin snapshot even if its data is damaged, because
             # --set-aside writes a new snapshot of $admin with the same log index.
-            database(report.snapshot.header)
-    failures: list[Failure] = []
-    storage.load(database, entries).addErrback(failures.append)
-    if failures:
-        failures[0].raiseException()
-    return Held(covered, last, snapshot_files(files))
+            admin_index = report.snapshot.header.index
+    last = max(admin_index, _held(storage).last)
+    return Held(admin_index, last, snapshot_files(files))
+
+
+def _held_by_plugin(files: Files, name: str) -> Held:
+    """Like :func:`_held`, for the storage of a plugin.
+
+    :raise CliError: if it cannot be read.
+    """
+    try:
+        config = replace(
+            make_config({}, os.environ),
+            dbs_dir=data_directory(),
+            storage_read_strategy=name,
+            storage_write_strategy=name,
+        )
+        node_id = NodeIdentity(files, random.SystemRandom()).node_id
+        with open_plugin_storage(config, node_id) as storage:
+            return _held(storage)
+    except (StartError, CorruptData) as error:
+        raise CliError(
+            f"The snapshots in the storage {name} cannot be read, so nothing was changed:"
+            f" {str(error).rstrip('.')}. Run the repair with the settings and the plugins of the"
+            " node. If that storage is lost, restore a backup on a new node."
+        ) from None
 
 
 def _repair(files: Files, yes: bool, names: Sequence[str] = ()) -> int:
@@ -130,8 +165,10 @@ def _repair(files: Files, yes: bool, names: Sequence[str] = ()) -> int:
     for damage in (*(cut.damage for cut in log.cuts), *(report.damage for report in damaged)):
         if isinstance(damage, Newer) or (damage is not None and damage.reason == NEWER):
             return complain(f"{damage}; use that release: nothing was changed.")
+    if not damaged and (plugin := plugin_name(files)):
+        return _repair_with_plugin(files, plugin, log, yes)
     try:
-        held = _held(files, reports)
+        held = _held_in_directory(files, reports)
     except CorruptData as error:
         return complain(f"{error}; restore the data directory from a backup.")
     if damaged and log.is_empty and log.first == 1 and log.last >= max(1, held.last):
@@ -153,8 +190,26 @@ def _repair(files: Files, yes: bool, names: Sequence[str] = ()) -> int:
     if not todo.is_empty:
         return _repair_log(files, todo, held, yes)
     if not damaged:
-        say("The log is not damaged; nothing was changed.")
+        say(NOT_DAMAGED)
     return complain(NOT_CHANGED) if damaged and not yes else 0
+
+
+def _repair_with_plugin(files: Files, plugin: str, log: RepairPlan, yes: bool) -> int:
+    """Repair the log of a node whose snapshots are in the storage of a plugin, which is only read.
+
+    :param log: the repair that the log would need if there were no snapshots.
+    """
+    held = _held_by_plugin(files, plugin)
+    todo = plan(files, held)
+    if todo.is_empty:
+        say(NOT_DAMAGED)
+        return 0
+    if todo.begin_after is not None and log.first == 1 and log.last > held.covered and not yes:
+        say(
+            f"The log is intact from entry 1 to {log.last}. To keep all those entries instead of"
+            f" the snapshots, give the storage {plugin} an empty location, and repeat the command."
+        )
+    return _repair_log(files, todo, held, yes)
 
 
 def _repair_log(files: Files, todo: RepairPlan, held: Held, yes: bool) -> int:
@@ -165,7 +220,7 @@ def _repair_log(files: Files, todo: RepairPlan, held: Held, yes: bool) -> int:
     for line in carry_out(files, todo, dry_run=not yes):
         say(line)
         flush()
-    for line in _consequences(todo, not held.names, in_set):
+    for line in _consequences(todo, not (held.names or held.last), in_set):
         say(line)
     if yes:
         return 0
@@ -175,7 +230,7 @@ def _repair_log(files: Files, todo: RepairPlan, held: Held, yes: bool) -> int:
 def _consequences(todo: RepairPlan, alone: bool, in_set: bool) -> Iterator[str]:
     """Describe the consequences of a repair, and what the operator can do about them.
 
-    :param alone: whether the data directory contains no snapshots.
+    :param alone: whether the node has no snapshots.
     :param in_set: whether the node is a member of a replica set.
     """
     if todo.begin_after is None and any(cut.damage is None for cut in todo.cuts):

@@ -9,7 +9,8 @@ A node also refuses to start if its log ends before its snapshots, for example b
 deleted. The repair then sets aside either all snapshots or the whole log:
 
 - The snapshots, if the log starts at log index 1 and extends past the log index that all snapshots
-  cover. The node then rebuilds its state from the log alone.
+  cover. The node then rebuilds its state from the log alone. This needs snapshots that are files in
+  the data directory.
 - Otherwise the log. A new log begins after the newest entry in the snapshots. The snapshots are not
   consistent at any single log index, so this state matches the log of no other node. The new log
   therefore has no epoch, and a member of a replica set gets a full sync.
@@ -41,12 +42,13 @@ from nuntwist.storage.oplog.segment import (
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """The range of the log that the snapshots in the data directory contain.
+    """The range of the log that the snapshots of the node contain.
 
     :ivar covered: the log index up to which the snapshots of all databases are complete; 0 for
         none.
     :ivar last: the highest log index in any snapshot; 0 for none.
-    :ivar names: the snapshot files, in the order in which a repair sets them aside.
+    :ivar names: the snapshot files, in the order in which a repair sets them aside; none for the
+        storage of a plugin.
     """
 
     covered: int = 0
@@ -134,7 +136,7 @@ def _plan_segments(files: Files, held: Held) -> RepairPlan:
     first, last = (retained[0].first, retained[-1].last) if retained else (1, 0)
     if held.last <= last:
         return RepairPlan(tuple(cuts), first, last, _lost(reports, last))
-    if first == 1 and last > held.covered:
+    if first == 1 and last > held.covered and held.names:
         return RepairPlan((*cuts, *map(Cut, held.names)), first, last, _lost(reports, last))
     cuts += [Cut(report.name) for report in retained]
     return RepairPlan(tuple(cuts), held.last + 1, held.last, (held.covered + 1, None), held.last)
