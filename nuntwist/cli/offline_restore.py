@@ -18,12 +18,12 @@ from nuntwist.storage.backups.validation import is_name
 from nuntwist.storage.data_directory import RESERVE
 
 
-def data_directory() -> Path:
+def data_directory(must_exist: bool = True) -> Path:
     """Return the directory that ``NUN_DBS_DIR`` names, or raise CliError."""
     if not os.environ.get("NUN_DBS_DIR"):
         raise CliError("Run this with the environment of the server: NUN_DBS_DIR is not set.")
     directory = Path(os.path.expanduser(os.environ["NUN_DBS_DIR"])).absolute()
-    if not directory.is_dir():
+    if must_exist and not directory.is_dir():
         raise CliError(printable(f"NUN_DBS_DIR, {directory}, does not exist."))
     return directory
 

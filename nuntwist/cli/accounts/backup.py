@@ -9,6 +9,7 @@ Accounts in PostgreSQL are converted to and from the same format.
 from __future__ import annotations
 
 import os
+import secrets
 import shutil
 import sqlite3
 import tempfile
@@ -134,6 +135,18 @@ def unpack(file: str, directory: Path, owner: os.stat_result) -> None:
         except _DAMAGE:
             raise CliError(f"{shown(file)} is damaged, or not a backup of accounts.") from None
         sync_directory(str(directory))
+
+
+def replace_secret(directory: Path) -> None:
+    """Give an unpacked backup a new secret, so that its tokens are not valid for the original.
+
+    :raise OSError: if the file cannot be written.
+    """
+    # Writing into the existing file keeps its owner and its permissions.
+    with (directory / SECRET_FILE).open("w") as file:
+        file.write(secrets.token_hex(32))
+        file.flush()
+        flush_to_disk(file.fileno())
 
 
 def _export(source: PostgresLocation, temporary: Path) -> None:

@@ -36,8 +36,10 @@ from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.files.backups import FileRestore
 from nuntwist.cli.offline_restore import as_owner_of, check_disk_space, data_directory, private_node
 from nuntwist.cli.output import CliError, interruptible, printable, remark, say
+from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
+    NEW_SECRET,
     OUTCOME,
     OUTPUT,
     PROGRAM,
@@ -123,9 +125,12 @@ def _accounts_to_copy(children: record.ChildrenRecord | None) -> Path | Postgres
 @click.command("restore-app")
 @click.argument("folder", type=_folder)
 @click.option("--force", "-f", is_flag=True, help="Confirm that the current data is replaced")
+@click.option("--copy", "is_copy", is_flag=True, help="Make a staging copy, which replaces nothing")
 @click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
 @click.pass_obj
-def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files: bool) -> None:
+def restore_app(
+    node: RemoteNode, folder: Path, force: bool, is_copy: bool, allow_missing_files: bool
+) -> None:
     """Replace the keys, files and accounts of nun-db serve by the backup in FOLDER.
 
     Run this with the environment of the server. A running server stops serving during the restore.
@@ -134,20 +139,62 @@ def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files
 
     With NUN_OPLOG=postgresql://..., this restores into an unused NUN_SET_NAME, with the rules of
     the backup, and needs neither a server nor --force.
+
+    With --copy, the accounts get a new secret, so that the original accepts no token of the copy.
+    The command then creates NUN_DBS_DIR, and refuses a target that has data or accounts.
     """
     _yield_memory_to_node()
     source = click.get_current_context().find_root().get_parameter_source("host")
     is_named = source is click.core.ParameterSource.COMMANDLINE
+    if is_copy and (force or is_named):
+        option = "--force" if force else "--host"
+        raise CliError(f"With --copy, this needs an unused target: leave out {option}.")
     if is_postgresql(os.environ.get("NUN_OPLOG", "")):
         if is_named:
             raise CliError("With NUN_OPLOG, this restores into PostgreSQL: leave out --host.")
         require_postgres_extra()
         from nuntwist.cli.app.postgres_restore import restore_into_postgres
 
-        restore_into_postgres(folder / ARCHIVE, folder / ACCOUNTS, allow_missing_files)
+        restore_into_postgres(folder / ARCHIVE, folder / ACCOUNTS, allow_missing_files, is_copy)
         return
-    if not force:
-        raise CliError("This replaces the application's data and accounts: add --force.")
+    flags = [ALLOW_MISSING] if allow_missing_files else []
+    if is_copy:
+        _restore_copy(node, folder, [*flags, NEW_SECRET])
+    elif force:
+        _restore_into_directory(node, folder, flags, is_named)
+    else:
+        raise CliError(
+            "This replaces the application's data and accounts: add --force. For a staging copy,"
+            " add --copy instead."
+        )
+
+
+def _restore_copy(node: RemoteNode, folder: Path, flags: list[str]) -> None:
+    # This loads Twisted, for which a backup or a restore beside a running node has no memory.
+    from nuntwist.cli.app.copy_target import empty_directory, require_unused_target
+
+    data = data_directory(must_exist=False)
+    with file_errors(str(data)):
+        require_unused_target(data)
+        make_directory(data)
+    try:
+        _restore_into_directory(node, folder, flags, is_named=False)
+    except NodeError:
+        # Otherwise the next attempt would be refused. A pending restore is completed by the server.
+        if not RestoreRequest(data).pending.exists() and not _is_locked(data / LOCK_NAME):
+            with suppress(OSError):
+                empty_directory(data)
+        raise
+
+
+def _restore_into_directory(
+    node: RemoteNode, folder: Path, flags: list[str], is_named: bool
+) -> None:
+    """Restore a backup into the data directory, whether or not its server runs.
+
+    :param flags: the names of the files in the request that stand for options.
+    :param is_named: whether the user has named the node with ``--host``.
+    """
     data = data_directory()
     request = RestoreRequest(data)
     with reading(str(folder / ARCHIVE)) as archive:
@@ -160,7 +207,7 @@ def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files
             # Only nun-db serve can restart its node, so any other node restores online.
             if (folder / ACCOUNTS).exists():
                 raise CliError("The backup has accounts, but nun-db serve does not run this node.")
-            restore_keys(_served(node), folder, allow_missing_files)
+            restore_keys(_served(node), folder, ALLOW_MISSING in flags)
             return
         request.root.mkdir(mode=0o700, exist_ok=True)
         lock_path = request.root / LOCK_NAME
@@ -169,7 +216,7 @@ def restore_app(node: RemoteNode, folder: Path, force: bool, allow_missing_files
             raise CliError("Another restore is running: wait until it has ended.")
         fcntl.flock(cleanup.enter_context(lock_path.open("ab")), fcntl.LOCK_EX)
         cleanup.callback(shutil.rmtree, request.preparing, ignore_errors=True)
-        _prepare(request, folder, allow_missing_files)
+        _prepare(request, folder, flags)
         _submit(request, is_running)
 
 
@@ -276,7 +323,7 @@ def _check_accounts(folder: Path, is_running: bool) -> None:
         remark("Warning: the backup has no accounts, so the current ones stay.")
 
 
-def _prepare(request: RestoreRequest, folder: Path, allow_missing_files: bool) -> None:
+def _prepare(request: RestoreRequest, folder: Path, flags: list[str]) -> None:
     """Give the server its own durable copy of a backup, as hard links where that is possible."""
     shutil.rmtree(request.preparing, ignore_errors=True)
     for source in _files_of(folder):
@@ -289,10 +336,8 @@ def _prepare(request: RestoreRequest, folder: Path, allow_missing_files: bool) -
             shutil.copyfile(source, target)
         with target.open("rb") as file:
             flush_to_disk(file.fileno())
-    (request.preparing / OUTPUT).touch()
-    (request.preparing / OUTCOME).touch()
-    if allow_missing_files:
-        (request.preparing / ALLOW_MISSING).touch()
+    for name in (OUTPUT, OUTCOME, *flags):
+        (request.preparing / name).touch()
     _give_to_owner_of(data_directory(), request.root)
     for directory, _, _ in os.walk(request.preparing):
         sync_directory(directory)

@@ -19,6 +19,7 @@ from nuntwist.accounts.config import PostgresLocation, postgres_location
 from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_extra
+from nuntwist.cli.app.copy_target import require_unused_storage
 from nuntwist.cli.archive_files import file_errors, reading, scratch_directory
 from nuntwist.cli.archive_transfer import send, verify
 from nuntwist.cli.files.backup_folder import BackupFolder
@@ -37,9 +38,16 @@ _USE_OTHER_NAME: Final = (
 _UNFINISHED: Final = "No instance serves this replica set until you have repeated the command."
 
 
-def restore_into_postgres(keys_file: Path, accounts_file: Path, allow_missing_files: bool) -> None:
-    """Restore the two files of a backup, of which the second may be missing; or raise NodeError."""
+def restore_into_postgres(
+    keys_file: Path, accounts_file: Path, allow_missing_files: bool, is_copy: bool
+) -> None:
+    """Restore the two files of a backup, of which the second may be missing; or raise NodeError.
+
+    :param is_copy: whether the accounts get a new secret.
+    """
     config = make_config({"app": os.curdir}, os.environ)
+    if is_copy:
+        require_unused_storage()
     location = _accounts_location() if accounts_file.exists() else None
     with file_errors("a temporary file"), ExitStack() as cleanup:
         archive = cleanup.enter_context(reading(str(keys_file)))
@@ -55,6 +63,8 @@ def restore_into_postgres(keys_file: Path, accounts_file: Path, allow_missing_fi
             )
         if location is not None:
             unpacked = cleanup.enter_context(accounts.unpacked(str(accounts_file)))
+            if is_copy:
+                accounts.replace_secret(unpacked)
         stored_set = cleanup.enter_context(StoredSet(config.oplog_url, config.set_name))
         _reserve(stored_set, location)
         try:

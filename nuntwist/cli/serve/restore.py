@@ -23,6 +23,7 @@ from nuntwist.cli.output import remark, say
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
+    NEW_SECRET,
     OUTCOME,
     OUTPUT,
     SUCCESS,
@@ -76,6 +77,8 @@ def _restore(request: RestoreRequest, is_served: bool) -> None:
             make_directory(accounts_data)
             unpacked.mkdir(mode=0o700)
             accounts.unpack(str(folder / ACCOUNTS), unpacked, accounts_data.stat())
+            if (folder / NEW_SECRET).exists():
+                accounts.replace_secret(unpacked)
         allow_missing_files = (folder / ALLOW_MISSING).exists()
         restore_keys(
             None, folder, allow_missing_files, before_commit=begin_commit, on_commit=commit_accounts

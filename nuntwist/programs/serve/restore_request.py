@@ -23,6 +23,8 @@ OUTCOME: Final = "outcome"
 SUCCESS: Final = "restored"
 ALLOW_MISSING: Final = "allow-missing-files"
 """The file in the folder whose existence stands for the option of that name."""
+NEW_SECRET: Final = "new-secret"
+"""The file in the folder whose existence says that the accounts get a new secret."""
 
 
 class RestoreRequest:

@@ -24,6 +24,7 @@ import pytest
 from nuntwist.client import Admin, connect
 from tests.support.browsers.domain import Mail, served
 from tests.support.documents import ROOT
+from tests.support.processes import instances
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.namespaces import private_network
 from tests.support.processes.ports import free_ports
@@ -169,6 +170,45 @@ def test_one_command_restores_keys_files_and_accounts_on_a_new_volume(folder: Pa
     with serving(log, *command, **variables, ACCOUNTS_MAIL="smtp://mail.test"):
         run(*nun_db, "restore-app", "--force", data / "backup")
         assert ann.photo() == "sunrise"
+
+
+def test_a_copy_gets_a_new_secret_and_replaces_nothing(folder: Path) -> None:
+    production = folder.with_name("production")
+    staging = folder.with_name("staging")
+    backup = folder.with_name("backup")
+    (port,) = free_ports(1)
+    ann = Visitor(port)
+    command = (*NUN_DB, "serve", "--bind=127.0.0.1", folder)
+    variables = SETTINGS | {"PORT": str(port), "NUN_DBS_DIR": str(production)}
+
+    def restore(*options: str, **changes: str) -> tuple[int, str]:
+        return instances.nun_db("restore-app", "--copy", *options, backup, **variables | changes)
+
+    with served(Mail) as mail:
+        variables["ACCOUNTS_MAIL"] = f"smtp://{mail}"
+        with serving(folder.with_name("log"), *command, **variables):
+            ann.sign_in()
+            ann.photo(upload="sunrise")
+            assert instances.nun_db("backup-app", backup, **variables)[0] == 0
+            assert "its own NUN_DBS_DIR" in restore()[1]
+            assert "leave out --force" in restore("--force")[1]
+        secret = (production / "accounts/secret").read_text()
+        variables["NUN_DBS_DIR"] = str(staging)
+        assert "its own ACCOUNTS_DATA" in restore(ACCOUNTS_DATA=str(production / "accounts"))[1]
+        assert not staging.exists()
+        # A failed attempt must not make the target look used.
+        (files,) = (path for path in backup.iterdir() if path.is_dir())
+        hidden = files.rename(folder.with_name("hidden"))
+        assert "--allow-missing-files" in restore()[1]
+        hidden.rename(files)
+        status, output = restore()
+        assert status == 0, output
+        with serving(folder.with_name("log"), *command, **variables):
+            tester = Visitor(port)
+            tester.sign_in()
+            assert tester.photo() == "sunrise"
+    assert (production / "accounts/secret").read_text() == secret
+    assert (staging / "accounts/secret").read_text() != secret
 
 
 def test_ten_deployments_with_changed_rules_lose_no_call(tmp_path: Path) -> None:
