@@ -18,8 +18,8 @@ import pytest
 from tests.support.browsers.domain import Mail, served
 from tests.support.cases import CAMPAIGN
 from tests.support.documents import ROOT, blocks
-from tests.support.processes.harness import LIMIT, Process, clean_environment, wait_until
-from tests.support.processes.instances import NUN_DB, Served, nun_db
+from tests.support.processes.harness import LIMIT, Process, wait_until
+from tests.support.processes.instances import Served, nun_db
 from tests.support.processes.ports import free_ports
 from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
 from tests.support.servers import nats
@@ -128,21 +128,18 @@ def change_and_purge(copy: Served) -> Served:
     return copy
 
 
-def restore_as_documented(original: Original, data_directory: str) -> int:
-    """Run the guide's command for the replica set ``staging``, and return its exit status."""
+def restore_as_documented(original: Original, **changes: str) -> tuple[int, str]:
+    """Run the guide's command with some settings changed."""
     (restore,) = (block for block in GUIDE if "restore-app" in block)
-    command = ["bash", "-c", restore.replace("nun-db", shlex.join(NUN_DB))]
-    variables = original.settings | {"NUN_SET_NAME": "staging", "NUN_DBS_DIR": data_directory}
-    return subprocess.call(command, cwd=original.directory, env=clean_environment(**variables))
+    *command, folder = shlex.split(restore)[1:]
+    return nun_db(*command, original.directory / folder, **original.settings | changes)
 
 
 def by_backup(original: Original) -> Served:
     backup = original.directory / "for-staging"
     succeed("backup-app", backup, **original.instance.variables)
-    (replace_secret,) = (block for block in GUIDE if "zipfile" in block)
-    subprocess.run(["bash", "-ec", replace_secret], cwd=original.directory, check=True)
-    assert restore_as_documented(original, original.instance.variables["NUN_DBS_DIR"]) == 1
-    assert restore_as_documented(original, "staging-dbs") == 0
+    assert restore_as_documented(original)[0] == 1
+    assert restore_as_documented(original, NUN_SET_NAME="staging")[0] == 0
     copy = original.serve("copy", NUN_SET_NAME="staging").ready()
     tester = Visitor(copy.port)
     tester.sign_in()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import subprocess
 import sys
@@ -17,7 +16,7 @@ from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.errors import StartError
 from nuntwist.interfaces import Engine
 from nuntwist.testing.conformance.shared_log import SharedLogConformance
-from tests.support.documents import blocks
+from tests.support.documents import blocks, install_plugin
 from tests.support.processes.harness import (
     OK,
     ROOT,
@@ -30,21 +29,10 @@ from tests.support.processes.replica_set import Nodes
 from twisted import plugins as twisted_plugins
 
 
-def install(name: str, package: Path) -> None:
-    """Copy the named plugin from docs/reference/plugins.md into a package."""
-    page = (ROOT / "docs/reference/plugins.md").read_text()
-    codes = re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
-    codes = [code for code in codes if "IPlugin" in code]
-    names = re.findall(r"`(\w+_plugin\.py)`", page)
-    plugins = package / "twisted" / "plugins"
-    plugins.mkdir(parents=True, exist_ok=True)
-    (plugins / name).write_text(dict(zip(names, codes, strict=True))[name])
-
-
 @pytest.mark.smoke
 def test_the_command_validator_and_listener_plugins_work_together(tmp_path: Path) -> None:
     for name in ("lists", "cards", "titles"):
-        install(f"{name}_plugin.py", tmp_path)
+        install_plugin(f"{name}_plugin.py", tmp_path)
     variables = {"PYTHONPATH": f"{ROOT}:{tmp_path}", "NUN_PLUGINS": "lists,cards,titles"}
     with Process(tmp_path / "node", variables=variables) as node:
         node.create("board")
@@ -71,7 +59,7 @@ def test_a_node_stores_snapshots_through_a_storage_plugin_and_restores_from_them
     tmp_path: Path,
 ) -> None:
     package, saved = tmp_path / "package", tmp_path / "kept"
-    install("other_disk_plugin.py", package)
+    install_plugin("other_disk_plugin.py", package)
     variables = {
         "PYTHONPATH": f"{ROOT}:{package}",
         "NUN_STORAGE_STRATEGY": "other-disk",
@@ -106,7 +94,7 @@ def test_a_node_stores_snapshots_through_a_storage_plugin_and_restores_from_them
 def test_an_election_plugin_decides_which_nodes_may_become_primary(tmp_path: Path) -> None:
     """The third node may never be the primary, but its vote helps to elect one of the others."""
     package = tmp_path / "package"
-    install("main_site_plugin.py", package)
+    install_plugin("main_site_plugin.py", package)
     with Nodes(tmp_path, PYTHONPATH=f"{ROOT}:{package}", NUN_ELECTION="main-site") as nodes:
         for process in nodes.processes:
             process.variables["MAIN_SITE"] = ",".join(nodes.addresses[:2])
@@ -128,7 +116,7 @@ def test_an_election_plugin_decides_which_nodes_may_become_primary(tmp_path: Pat
 
 def test_an_unknown_or_misconfigured_election_fails_the_start(tmp_path: Path) -> None:
     package = tmp_path / "package"
-    install("main_site_plugin.py", package)
+    install_plugin("main_site_plugin.py", package)
     variables = {"NUN_ELECTION": "main-site", "NUN_REPLICATE_ADDR": "127.0.0.1:1"}
     status, _, output = run_to_end(
         cwd=tmp_path, PYTHONPATH=f"{ROOT}:{package}", **variables, NUN_TCP_ADDR="127.0.0.1:0"
@@ -146,7 +134,7 @@ class TestAnEngineThatIsAPlugin(SharedLogConformance):
 
     @pytest.fixture(autouse=True)
     def _installed(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-        install("sqlite_plugin.py", tmp_path)
+        install_plugin("sqlite_plugin.py", tmp_path)
         monkeypatch.setattr(twisted_plugins, "__path__", [str(tmp_path / "twisted" / "plugins")])
         self.url = f"sqlite://{tmp_path}/log.db"
         # Make Twisted write its plugin cache now, instead of from several threads of a test.
@@ -163,7 +151,7 @@ class TestAnEngineThatIsAPlugin(SharedLogConformance):
 
 
 def test_the_log_plugin_refuses_writes_once_its_file_exists(tmp_path: Path) -> None:
-    install("read_only_plugin.py", tmp_path)
+    install_plugin("read_only_plugin.py", tmp_path)
     variables = {"PYTHONPATH": f"{ROOT}:{tmp_path}", "NUN_OPLOG_STRATEGY": "read-only"}
     with Process(tmp_path / "node", variables=variables) as node:
         node.create("d")

@@ -1,4 +1,4 @@
-"""A real replica set loses disks or changes addresses, and its operator follows the manual.
+"""Real nodes lose disks or change addresses, and their operator follows the manual.
 
 ``make campaign`` runs all rows. The unit test of the same name has more, in memory.
 """
@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
 from collections.abc import Callable
 
 import pytest
@@ -25,10 +26,15 @@ from tests.support.processes.production import (
     until_warned,
     upload,
 )
+from tests.support.servers.s3 import BUCKET
 
+in_campaign = pytest.mark.skipif(not CAMPAIGN, reason="`make campaign` runs this case")
 RUNBOOKS = blocks(ROOT / "docs/operations/runbooks.md", "sh")
 (CHECK_THE_DATA,) = (block for block in RUNBOOKS if block.startswith("nun-db status"))
-DECLARE_MOVED = blocks(ROOT / "docs/operations/staging.md", "sh")[-1]
+DECLARE_MOVED = blocks(ROOT / "docs/reference/copies.md", "sh")[-1]
+(STOP_AND_CHECK,) = (
+    block for block in blocks(ROOT / "docs/operations/s3.md", "sh") if "journalctl" in block
+)
 
 
 def restart(node: Process, **settings: str) -> None:
@@ -133,6 +139,20 @@ def a_member_with_workers_moves_and_is_replaced(production: Production) -> list[
     return [first, second, moved.start()]
 
 
+def a_member_has_lost_its_disk_and_an_object(production: Production) -> list[Process]:
+    member = production.nodes[2]
+    lose_disks(member)
+    stored = production.s3.client.list_objects_v2(
+        Bucket=BUCKET, Prefix=member.variables["NUN_S3_PREFIX"] + "/database-"
+    )
+    production.s3.client.delete_object(Bucket=BUCKET, Key=stored["Contents"][-1]["Key"])
+    status, _, errors = run_to_end(cwd=member.directory, **member.variables)
+    assert (status, "with a new NUN_S3_PREFIX" in errors) == (1, True)
+    member.variables["NUN_S3_PREFIX"] += "-new"
+    member.start()
+    return production.nodes
+
+
 def tls_is_turned_on_and_a_member_is_replaced(production: Production) -> list[Process]:
     nodes = production.nodes
     authority = Authority(nodes[0].directory.parent / "ca")
@@ -161,6 +181,7 @@ DISASTERS = (
     two_empty_nodes_start_before_the_survivor,
     all_volumes_were_unmounted_and_return,
     a_member_with_workers_moves_and_is_replaced,
+    a_member_has_lost_its_disk_and_an_object,
     tls_is_turned_on_and_a_member_is_replaced,
 )
 
@@ -177,3 +198,101 @@ def test_the_members_end_up_with_all_surviving_writes(
     production.write(members[-1])
     production.until_complete(*members)
     upload(*members)
+
+
+def exit_status(node: Process, script: str) -> int:
+    return int(shell(node, f"({script.strip()}) >/dev/null 2>&1 && echo 0 || echo $?"))
+
+
+def stops_with_its_last_upload(node: Process) -> bool:
+    """Stop a node, and run the check of the guide on its log."""
+    node.stop()
+    (node.directory / "journal").write_text(node.log)
+    stand_ins = "systemctl() { :; }; journalctl() { cat journal; }"
+    script = f"{stand_ins}\n{STOP_AND_CHECK.strip()} >/dev/null && echo uploaded || true"
+    done = subprocess.run(["bash", "-c", script], cwd=node.directory, capture_output=True)
+    return b"uploaded" in done.stdout
+
+
+def test_a_moved_node_fails_the_checks_of_the_next_move_until_it_is_declared(
+    production: Production,
+) -> None:
+    (node,) = production.deploy(1)
+    assert stops_with_its_last_upload(node)
+    shutil.copytree(node.data.rename(node.directory / "old"), node.data)
+    node.variables["NUN_WORKERS"] = "2"
+    production.write(node.start())
+    assert exit_status(node, "nun-db status") == 1
+    assert not stops_with_its_last_upload(node)
+    assert "so keep its data directory" in node.log
+    del node.variables["NUN_WORKERS"]
+    shell(node.start(), f"{DECLARE_MOVED}nun-db status")
+    assert stops_with_its_last_upload(node)
+    shutil.rmtree(node.data)
+    production.until_complete(node.start())
+
+
+@in_campaign
+def test_a_node_without_a_lasting_disk_has_overlapped_with_its_predecessor(
+    production: Production,
+) -> None:
+    (old,) = production.deploy(1)
+    upload(old)
+    new = production.add()
+    prefix = old.variables["NUN_S3_PREFIX"]
+    new.variables |= {"NUN_S3_PREFIX": prefix, "NUN_DECLUTTER_INTERVAL": "1000"}
+    new.start()
+    production.write(old)
+    old.stop()
+    production.write(new)
+    new.admin("snapshot false $admin")
+    assert exit_status(new, "nun-db status") == 1
+
+    shell(new, "nun-db backup rescue.nun")
+    lose_disks(new)
+    new.variables["NUN_S3_PREFIX"] += "-new"
+    shell(new.start(), "nun-db restore rescue.nun; nun-db status")
+    copy = production.add("staging")
+    copy.variables["NUN_S3_READ_PREFIX"] = prefix
+    shell(copy.start(), "nun-db backup before.nun", new.directory)
+    shell(new, "nun-db restore --db shop --merge --missing --pattern 'orders/*' before.nun")
+    production.until_complete(new)
+
+
+@in_campaign
+@pytest.mark.parametrize("was_one_change", [False, True])
+def test_a_single_node_grows_into_a_replica_set(
+    production: Production, was_one_change: bool
+) -> None:
+    (first,) = production.deploy(1)
+    production.write(first)
+    others = [production.add(), production.add()]
+    nodes = [first, *others]
+    final = {
+        "NUN_REPLICATE_ADDR": ",".join(map(address_of, nodes)),
+        "NUN_ELECTION_QUORUM": "majority",
+    }
+    if was_one_change:
+        first.stop()
+        for node in others:
+            node.variables |= final
+            node.start()
+        until_united(*others)
+        upload(*others)
+        first.variables |= final
+        until_warned(first.start(), "has no databases")
+        assert fetch(first, "/readyz")[0] == 503
+        lose_disks(*others)
+
+    restart(first, NUN_REPLICATE_ADDR=address_of(first))
+    until_united(first)
+    for node in others:
+        node.variables["NUN_REPLICATE_ADDR"] = address_of(first)
+        node.variables["NUN_S3_PREFIX"] += "-new"
+        node.start()
+    until_united(*nodes)
+    for node in nodes:
+        restart(node, **final)
+        until_united(*nodes)
+    production.write(others[0])
+    production.until_complete(*nodes)

@@ -1,4 +1,4 @@
-"""Each way to copy each kind of original, with the commands of docs/operations/staging.md.
+"""Each way to copy each kind of original, with the commands of the manual.
 
 The copies have the credentials of production, and can reach it. ``make campaign`` runs all rows.
 Those for instances are in ``engines/test_engine_copies.py``.
@@ -22,7 +22,8 @@ from tests.support.processes.production import Production, admin, shell, until_u
 from tests.support.servers.s3 import objects_under
 
 GUIDE = blocks(ROOT / "docs/operations/staging.md", "sh")
-BACK_UP, RESTORE, COPY_DIRECTORY, CHECK, *_, DECLARE_COPY, _ = GUIDE
+*_, BACK_UP, RESTORE, CHECK = GUIDE
+COPY_DIRECTORY, DECLARE_COPY, _ = blocks(ROOT / "docs/reference/copies.md", "sh")
 
 
 def single_node(production: Production) -> list[Process]:
@@ -105,7 +106,12 @@ def test_a_copy_leaves_its_original_as_it_was(
     copy = production.add("staging")
     make_copy(original, copy)
     production.until_complete(copy)
-    assert shell(copy, CHECK).count("127.0.0.1") == 1
+    # That copy has kept the prefix of its original, so it uploads nothing.
+    status = 1 if make_copy is directory else 0
+    table, _, ending = shell(copy, f"{CHECK.strip()} 2>/dev/null || echo exit $?").partition(
+        "exit "
+    )
+    assert (table.count("127.0.0.1"), int(ending or 0)) == (1, status)
     with connect(url(copy), "shop", token="tok") as db:
         db.set("orders/test", 1)
         db.remove("orders/0")
@@ -120,3 +126,14 @@ def test_a_copy_leaves_its_original_as_it_was(
     production.until_complete(*nodes)
     upload(*nodes)
     assert not any(admin(node).status()["warnings"] for node in nodes)
+
+
+def test_the_copy_of_an_application_refuses_a_used_prefix(production: Production) -> None:
+    (original,) = production.deploy(1)
+    upload(original)
+    shell(original, "NUN_DBS_DIR=dbs nun-db backup-app for-staging")
+    objects = objects_under(production.s3.client, production.root)
+    restore = "NUN_DBS_DIR=staging nun-db restore-app --copy for-staging"
+    assert "its own NUN_S3_PREFIX" in shell(original, f"! {restore}")
+    assert objects_under(production.s3.client, production.root) == objects
+    shell(original, f"NUN_S3_PREFIX={production.root}/staging {restore}")

@@ -1,0 +1,152 @@
+"""A node on the storage of docs/reference/plugins.md is copied, moved and repaired."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.documents import install_plugin
+from tests.support.processes.command_line import url
+from tests.support.processes.harness import ROOT, Process, run_to_end, wait_until
+from tests.support.processes.instances import nun_db
+from tests.support.processes.launcher import ServerError
+
+
+@pytest.fixture
+def original(tmp_path: Path) -> Iterator[Process]:
+    """A stopped node whose key ``k`` is in its log and in its snapshots."""
+    install_plugin("other_disk_plugin.py", tmp_path)
+    variables = {
+        "PYTHONPATH": f"{ROOT}:{tmp_path}",
+        "NUN_STORAGE_STRATEGY": "other-disk",
+        "OTHER_DISK": str(tmp_path / "snapshots"),
+    }
+    with Process(tmp_path / "original", variables=variables) as node:
+        node.create("d")
+        node.post("use-db d tok;set k original")
+        assert node.stop() == 0
+        yield node
+
+
+@pytest.fixture
+def copy(original: Process, tmp_path: Path) -> Iterator[Process]:
+    """A stopped node with a copy of the original's data directory, and with its settings."""
+    variables = original.variables | {"NUN_DBS_DIR": str(tmp_path / "copy/dbs")}
+    shutil.copytree(original.data, variables["NUN_DBS_DIR"])
+    node = Process(tmp_path / "copy", variables=variables)
+    yield node
+    with suppress(ServerError):
+        node.kill()
+
+
+def snapshots_of(node: Process) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in Path(node.variables["OTHER_DISK"]).iterdir()}
+
+
+def ask(node: Process, *arguments: str) -> tuple[int, str]:
+    return nun_db(*arguments, **node.variables, NUN_URL=url(node))
+
+
+def failed_start(node: Process) -> str:
+    status, _, output = run_to_end(cwd=node.directory, **node.variables)
+    assert status == 1
+    return output
+
+
+@pytest.mark.parametrize("has_signal", [True, False])
+def test_a_copy_writes_only_to_a_location_of_its_own(
+    original: Process, copy: Process, has_signal: bool
+) -> None:
+    # To a copy, an unfinished snapshot of the original looks like a leftover.
+    Path(original.variables["OTHER_DISK"], "database-1-0123456789abcdef-00.part").touch()
+    before = snapshots_of(original)
+    if has_signal:
+        (copy.data / "copy.signal").touch()
+    else:
+        copy.start().post("use-db d tok;set early 1")
+        assert "run nun-db declare" in copy.admin("snapshot true d")
+        assert ask(copy, "declare", "copy")[0] == 0
+        status, output = ask(copy, "status")
+        assert (status, "restart the node" in output) == (1, True)
+        copy.stop()
+        assert "stops without saving its last snapshots in its storage" in copy.log
+    assert "belongs to another node" in failed_start(copy)
+
+    own = copy.directory / "snapshots"
+    shutil.copytree(copy.variables["OTHER_DISK"], own, ignore=shutil.ignore_patterns("owner"))
+    copy.variables["OTHER_DISK"] = str(own)
+    assert "value original" in copy.start().post("use-db d tok;get k")
+    copy.post("use-db d tok;set k copy")
+    assert ask(copy, "status")[0] == 0
+    copy.stop()
+    assert "value copy" in copy.start().post("use-db d tok;get k")
+    assert snapshots_of(original) == before
+
+
+def test_a_moved_node_resumes_its_snapshots_when_it_is_declared(copy: Process) -> None:
+    before = snapshots_of(copy)
+    copy.start().post("use-db d tok;set k moved")
+    assert ask(copy, "status")[0] == 1
+    assert ask(copy, "declare", "moved")[0] == 0
+    assert ask(copy, "status")[0] == 0
+    owner = before.pop("owner")
+    location = Path(copy.variables["OTHER_DISK"])
+    wait_until(lambda: {path.name for path in location.iterdir()} - {"owner", *before}, "a round")
+    copy.stop()
+    assert snapshots_of(copy)["owner"] == owner
+    shutil.rmtree(copy.data)
+    assert "value moved" in copy.start().post("use-db d tok;get k")
+
+
+@pytest.mark.parametrize("damage", ["damaged", "truncated", "deleted"])
+def test_a_repair_keeps_what_the_snapshots_of_the_plugin_have(
+    original: Process, damage: str
+) -> None:
+    (segment,) = original.data.glob("oplog-*.seg")
+    content = segment.read_bytes()
+    if damage == "damaged":
+        segment.write_bytes(content.replace(b"original", b"ORIGINAL"))
+    elif damage == "truncated":
+        segment.write_bytes(content[:-10])
+    else:
+        segment.unlink()
+    assert "nun-db oplog repair" in failed_start(original)
+    repair = "oplog", "--dbs-dir", original.data, "repair", "--yes"
+    status, output = nun_db(*repair)
+    assert (status, "with the settings and the plugins of the node" in output) == (1, True)
+    status, output = nun_db(*repair, **original.variables)
+    assert (status, "The node keeps what its snapshots hold" in output) == (0, True), output
+    assert "value original" in original.start().post("use-db d tok;get k")
+
+
+def test_a_repair_offers_the_log_if_that_has_more_than_the_snapshots(original: Process) -> None:
+    original.start().create("e")
+    original.post("use-db e tok;set k only-in-the-log")
+    original.post("use-db d tok;set k damaged")
+    original.admin("snapshot false d")
+    original.kill()
+    (segment,) = original.data.glob("oplog-*.seg")
+    segment.write_bytes(segment.read_bytes().replace(b"damaged", b"DAMAGED"))
+    repair = "oplog", "--dbs-dir", original.data, "repair"
+    assert "an empty location" in nun_db(*repair, **original.variables)[1]
+    original.variables["OTHER_DISK"] += "-new"
+    assert nun_db(*repair, "--yes", **original.variables)[0] == 0
+    assert "value only-in-the-log" in original.start().post("use-db e tok;get k")
+
+
+def test_the_copy_of_an_application_refuses_the_location_of_its_original(original: Process) -> None:
+    backup = original.directory / "backup"
+    variables = original.variables | {"NUN_DBS_DIR": str(original.data)}
+    assert nun_db("backup-app", backup, **variables, NUN_URL=url(original.start()))[0] == 0
+    original.stop()
+    variables["NUN_DBS_DIR"] += "-staging"
+    restore = "restore-app", "--copy", backup
+    assert "belongs to another node" in nun_db(*restore, **variables)[1]
+    Path(variables["OTHER_DISK"], "owner").unlink()
+    assert "has snapshots" in nun_db(*restore, **variables)[1]
+    variables["OTHER_DISK"] += "-staging"
+    assert nun_db(*restore, **variables)[0] == 0
