@@ -90,6 +90,8 @@ class HardState(Struct, frozen=True):
         because that would replace its snapshots with worse data.
     :ivar storage: the name of the storage to which the node last wrote snapshots.
     :ivar oplog: the name of the kind of log that the node last used.
+    :ivar suspended_at: the last log index when the storage of a plugin was suspended; None if it is
+        not. Any later snapshot there was written by another node.
     """
 
     formed: int = 0
@@ -109,6 +111,7 @@ class HardState(Struct, frozen=True):
     refused: frozenset[int] = frozenset()
     storage: str = ""
     oplog: str = "disk"
+    suspended_at: int | None = None
 
 
 class _Stored(Struct):

@@ -28,7 +28,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.base.log_entry import KEY, VALUE
+from nuntwist.base.log_entry import KEY, NO_EPOCH, VALUE
 from nuntwist.cluster.bully.membership.members import decode_members, own_members
 from nuntwist.cluster.hard_state import UNSETTLED, NodeIdentity, Ties
 from nuntwist.cluster.replica import Replica
@@ -96,6 +96,26 @@ def may_share_prefix(identity: NodeIdentity, files: Files) -> bool:
     return SIGNAL in names or has_never_uploaded
 
 
+def refuse_foreign_snapshots(node: Node, identity: NodeIdentity, files: Files) -> None:
+    """Check that the storage of a plugin has no snapshot from after the directory was copied.
+    Recovery would take the original's later writes for those of the copy.
+
+    :raise StartError: if it has one.
+    """
+    state = identity.hard_state
+    may_be_copy = state.unsettled or state.suspended_at is not None or SIGNAL in files.names()
+    if not (may_be_copy and isinstance(node.storage, PluginStorage)) or identity.epoch == NO_EPOCH:
+        return
+    last_own = node.oplog.last.index if state.suspended_at is None else state.suspended_at
+    if any(header.index > last_own for header in node.storage.held.values()):
+        raise StartError(
+            "The data directory was copied or moved, and another node has since written newer"
+            " snapshots to its storage. Each may have writes that the other lacks, so keep both."
+            " Give this node a location of its own, with the snapshots from the time of the copy;"
+            " an empty one will do while its log begins at entry 1 (docs/reference/copies.md)."
+        )
+
+
 class CopyGuard:
     """Suspends and drops the ties of a copied data directory.
 
@@ -118,8 +138,10 @@ class CopyGuard:
             identity.save(unsettled=False)
         if identity.hard_state.unsettled:
             _logger.warn("{problem}", problem=UNSETTLED)
-        elif self._prefix:
-            identity.save(prefix=self._prefix)
+            if self._plugin_storage is not None and identity.hard_state.suspended_at is None:
+                identity.save(suspended_at=replica.last.index)
+        else:
+            identity.save(suspended_at=None, prefix=self._prefix or identity.hard_state.prefix)
         self._starting_id = identity.node_id
         identity.listeners.append(self._apply)
         self._apply()
@@ -136,7 +158,7 @@ class CopyGuard:
             if is_copy:
                 self._become_copy(self._identity.new_id())
             else:
-                self._identity.save(unsettled=False, prefix=self._prefix)
+                self._identity.save(unsettled=False, suspended_at=None, prefix=self._prefix)
                 _logger.info("the data directory is declared as moved, so this node resumes")
         except OSError as error:
             raise CommandError(storage_unavailable(error.strerror or str(error))) from None

@@ -16,6 +16,7 @@ from nuntwist.errors import (
     damaged_file,
 )
 from nuntwist.interfaces import IStorage
+from nuntwist.server.copies import refuse_foreign_snapshots
 from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.recovery import SnapshotMismatch
@@ -62,6 +63,7 @@ def load_data(
     :raise StartError: if a file is damaged, or the snapshots do not match the log.
     """
     _check_log_kind(node, config, identity)
+    refuse_foreign_snapshots(node, identity, files)
     directory = config.dbs_dir
     began = node.clock.seconds()
     try:

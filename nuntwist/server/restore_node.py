@@ -93,6 +93,11 @@ class RestoreNode(DatabaseService):
         super()._build_node(setup)
         if self._identity.hard_state.formed:
             raise StartError(_IN_A_SET)
+        if self.node.snapshots.is_storage_suspended:
+            raise StartError(
+                "The data directory was copied or moved, so its storage takes no snapshots. Start"
+                " the node, run nun-db declare, and then repeat the restore."
+            )
         self.node.restrict_to_restore(self._replaced)
 
     def abort(self, sentence: str) -> Deferred[None]:

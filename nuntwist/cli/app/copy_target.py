@@ -19,6 +19,7 @@ from nuntwist.cli.archive_files import scratch_directory
 from nuntwist.cli.output import CliError, printable
 from nuntwist.cli.plugin_storage import open_plugin_storage
 from nuntwist.config import NodeConfig, make_config
+from nuntwist.programs.serve.restore_request import RestoreRequest
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.kinds import BUILT_IN_STORAGES, S3, StorageSetup, make_copy
 
@@ -31,6 +32,8 @@ def require_unused_target(data: Path) -> None:
     :param data: the data directory, which need not exist.
     :raise NodeError: if they do, or if that cannot be found out.
     """
+    if RestoreRequest(data).pending.exists():
+        raise CliError("An earlier restore is unfinished: nun-db serve completes it at its start.")
     if _contents(data):
         raise _in_use(f"{data} is not empty", "NUN_DBS_DIR")
     if _contents(served_directory()):

@@ -39,7 +39,7 @@ _UNFINISHED: Final = "No instance serves this replica set until you have repeate
 
 
 def restore_into_postgres(
-    keys_file: Path, accounts_file: Path, allow_missing_files: bool, is_copy: bool
+    keys_file: Path, accounts_file: Path, allow_missing_files: bool, is_copy: bool = False
 ) -> None:
     """Restore the two files of a backup, of which the second may be missing; or raise NodeError.
 

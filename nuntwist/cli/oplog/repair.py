@@ -200,14 +200,19 @@ def _repair_with_plugin(files: Files, plugin: str, log: RepairPlan, yes: bool) -
     :param log: the repair that the log would need if there were no snapshots.
     """
     held = _held_by_plugin(files, plugin)
+    if not held.last:
+        say(f"The storage {plugin} has no snapshots. If it should have some, check its settings.")
     todo = plan(files, held)
     if todo.is_empty:
         say(NOT_DAMAGED)
         return 0
-    if todo.begin_after is not None and log.first == 1 and log.last > held.covered and not yes:
+    gives_up_log = todo.begin_after is not None and log.last > 0
+    if gives_up_log and log.is_empty:
+        say("The log is intact, so check that no other node has written the newer snapshots.")
+    if gives_up_log and log.first == 1 and (log.is_empty or log.last > held.covered) and not yes:
         say(
-            f"The log is intact from entry 1 to {log.last}. To keep all those entries instead of"
-            f" the snapshots, give the storage {plugin} an empty location, and repeat the command."
+            f"To keep the entries 1 to {log.last} of the log instead of the snapshots, give the"
+            f" storage {plugin} an empty location, and repeat the command."
         )
     return _repair_log(files, todo, held, yes)
 

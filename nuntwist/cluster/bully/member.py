@@ -260,7 +260,7 @@ class Member:
         self._explain_staleness()
         if hard_state.unsettled and self._follows_settled_primary():
             _logger.info("this node has caught up with its replica set, so it counts as moved")
-            self.voter.save(unsettled=False)
+            self.voter.save(unsettled=False, suspended_at=None)
         self.primary.update_addresses()
         self.hand_over.check_log()
         self.state_check.tick()

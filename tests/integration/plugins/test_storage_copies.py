@@ -87,6 +87,24 @@ def test_a_copy_writes_only_to_a_location_of_its_own(
     assert snapshots_of(original) == before
 
 
+def test_a_copy_refuses_the_snapshots_that_its_original_has_written_since(
+    original: Process, copy: Process
+) -> None:
+    copy.start().post("use-db d tok;set a copy;set b copy;set c copy")
+    original.start().post("use-db d tok;set a original")
+    original.stop()
+    assert ask(copy, "declare", "copy")[0] == 0
+    copy.stop()
+    later = copy.directory / "later"
+    shutil.copytree(copy.variables["OTHER_DISK"], later, ignore=shutil.ignore_patterns("owner"))
+    copy.variables["OTHER_DISK"] = str(later)
+    assert "another node has since written newer snapshots" in failed_start(copy)
+    copy.variables["OTHER_DISK"] = str(copy.directory / "empty")
+    assert "value copy" in copy.start().post("use-db d tok;get a")
+    copy.stop()
+    assert "value copy" in copy.start().post("use-db d tok;get a")
+
+
 def test_a_moved_node_resumes_its_snapshots_when_it_is_declared(copy: Process) -> None:
     before = snapshots_of(copy)
     copy.start().post("use-db d tok;set k moved")
@@ -98,6 +116,7 @@ def test_a_moved_node_resumes_its_snapshots_when_it_is_declared(copy: Process) -
     wait_until(lambda: {path.name for path in location.iterdir()} - {"owner", *before}, "a round")
     copy.stop()
     assert snapshots_of(copy)["owner"] == owner
+    copy.start().stop()
     shutil.rmtree(copy.data)
     assert "value moved" in copy.start().post("use-db d tok;get k")
 

@@ -226,7 +226,7 @@ def test_an_old_directory_is_refused_at_its_start_until_it_is_a_copy() -> None:
     old = fleet.copy(ORIGINAL, COPY)
     fleet.write(ORIGINAL)
     fleet.upload(ORIGINAL)
-    with pytest.raises(StartError, match=r"a new NUN_S3_PREFIX.*copy\.signal"):
+    with pytest.raises(StartError, match=r"a new prefix.*copy\.signal"):
         old.start()
     old.disk.create(SIGNAL)
     old.start()

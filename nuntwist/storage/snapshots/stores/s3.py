@@ -369,8 +369,8 @@ class BucketCopy:
             if self.target is None or self.conflict is None:
                 raise StartError(f"{error}.") from None
             raise StartError(
-                f"{_taken(self.target)}: start this node with a new NUN_S3_PREFIX, and see"
-                f" {_TAKEN_RUNBOOK}. If the directory is a copy for tests, also create the file"
+                f"{_taken(self.target)}: choose another NUN_S3_PREFIX, and see {_TAKEN_RUNBOOK}. If"
+                " the directory is a copy for tests, give it a new prefix, and create the file"
                 " copy.signal in it."
             ) from None
         except OSError as error:
