@@ -111,6 +111,7 @@ class Counters:
     )
     deliveries: int = _event("deliveries", "Messages to watchers, counted once for each session.")
     messages_dropped: int = _event("messages_dropped", "Messages not sent to a slow reader.")
+    congestion_waits: int = _event("congestion_waits", "Times that changes waited for a slow line.")
     heavy_pauses: int = _event("heavy_pauses", "Pauses of visitors that use a lot of CPU time.")
     slow_steps: int = _event("slow_steps", "Times that the reactor was blocked for over 250 ms.")
     process_pauses: int = _event("process_pauses", "Pauses of the whole process of over 250 ms.")

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache, partial
-from itertools import takewhile
+from itertools import count, takewhile
 from typing import Any, Final
 
 from autobahn.twisted.websocket import WebSocketServerFactory, WebSocketServerProtocol
@@ -40,6 +40,7 @@ from nuntwist.net.proxy import headers_in
 from nuntwist.net.timeouts import abort_if_abandoned, has_unread_input, set_socket_options
 from nuntwist.net.tls import NO_TLS, TLS_RECORD, TLS_SPOKEN
 from nuntwist.net.websocket_frames import (
+    HEAD,
     INVALID_PAYLOAD,
     TOO_BIG,
     InflatingProtocol,
@@ -50,6 +51,7 @@ from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.protocol.classic.encoding import FRAMES
 from nuntwist.protocol.compression import DEFLATED_TEXT, accept_deflate, deflated_frame
 from nuntwist.protocol.framing import frame, is_plain, is_text, parts_of, split_commands
+from nuntwist.sessions.flow_control import PAYLOAD_BYTES, FlowControl
 from nuntwist.sessions.session import NODE_FULL, SIGNED_OUT, SILENT, Session
 
 FRAMES_A_TURN: Final = 32
@@ -66,6 +68,11 @@ POLICY_VIOLATION: Final = 1008
 PING: Final = b"\x89\x00"
 PONG_HEAD: Final = b"\x8a\x80"
 """A client's response to ``PING``, without the four bytes of its mask."""
+COUNTED_PONG_HEAD: Final = bytes((0x8A, 0x80 | PAYLOAD_BYTES))
+"""The start of a client's response to a ping of :mod:`nuntwist.sessions.flow_control`."""
+STAGGER_STEP: Final = 10_127
+"""The stagger of each connection's pings exceeds that of the previous one by this many bytes. The
+golden ratio of ``PING_BYTES`` spreads any number of consecutive connections evenly."""
 MESSAGE_TOO_SLOW: Final = b"a message that has begun must end within %d s"
 STOPPING: Final = b"the node is stopping"
 JSON_PROTOCOL: Final = "nuntwist.v1"
@@ -260,10 +267,16 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         self._open_session(self.factory.pipeline, FRAMES, peer, may_be_admin=may_be_admin)
         if self._is_json:
             self._speak_json(deflated_frame if self._may_deflate else frame)
+            self._start_flow_control()
         self._drop_handshake()
         if awaits_admin(self.transport):
             self._must_name_user = True
             self._policy.admin_logins.start(self)
+
+    def _start_flow_control(self) -> None:
+        assert self.session is not None
+        flow = FlowControl(self.session.write, self._policy.seconds, next(self.factory.staggers))
+        self.session.output.use_flow_control(flow)
 
     def _drop_handshake(self) -> None:
         """Free the upgrade request, which Autobahn would keep in several parsed forms."""
@@ -290,6 +303,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         if self.session is None:
             self._queue_handshake(data)
             return
+        if data[:2] == COUNTED_PONG_HEAD and not (data := self._skip_pongs(data)):
+            return
         if self._pending:
             data = self._pending + data
             self._pending = b""
@@ -305,6 +320,27 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             self._keep(data)
         if self._pending or self.inside_message or self._has_partial:
             self._track_message()
+
+    def _skip_pongs(self, data: bytes) -> bytes:
+        """Handle the expected pongs at the start of new input, and return the rest. Autobahn and
+        the scheduler would take several times as long."""
+        assert self.session is not None
+        if self._pending or not self._between_messages():
+            return data
+        delivery = self.factory.pipeline.delivery
+        size = HEAD + PAYLOAD_BYTES
+        while data[:2] == COUNTED_PONG_HEAD and len(data) >= size:
+            mask = data[2:HEAD] * (PAYLOAD_BYTES // 4)
+            payload = int.from_bytes(data[HEAD:size]) ^ int.from_bytes(mask)
+            if not delivery.pong(self.session, payload.to_bytes(PAYLOAD_BYTES)):
+                break
+            data = data[size:]
+        return data
+
+    def onPong(self, payload: bytes) -> None:
+        """Handle a pong that Autobahn has parsed."""
+        if self.session is not None:
+            self.factory.pipeline.delivery.pong(self.session, payload)
 
     def _track_message(self) -> None:
         if self.session is None or self.session.status.closed:
@@ -492,15 +528,23 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             if self._json is None:
                 self.transport.write(PING)
             else:
-                # A web page cannot see pings, so a message in the same packet shows it that the
-                # node is alive.
-                self.transport.write(self.factory.pipeline.changes.heartbeat(self.session) + PING)
+                self.transport.write(self._heartbeat(self.session))
                 self._policy.pongs.start(self)
         elif not has_unread_input(self.transport):
             self._policy.report("idle_closed", self.session.identity.peer)
             self.sendCloseFrame(GOING_AWAY, SILENT)
             return
         self._policy.pings.start(self)
+
+    def _heartbeat(self, session: Session) -> bytes:
+        """Return the periodic ping of the JSON dialect, with what precedes it."""
+        # A web page cannot see pings, so a message in the same packet shows it that the node is
+        # alive.
+        message = self.factory.pipeline.changes.heartbeat(session)
+        # A client may respond only to the newest ping, which must then confirm the earlier ones.
+        flow = session.output.flow
+        unanswered = b"" if flow is None else flow.last_ping()
+        return message + PING + unanswered
 
     def pong_is_due(self) -> None:
         """Close the connection if the client has not responded to the last ping in time, so that
@@ -628,6 +672,7 @@ class WebSocketFactory(WebSocketServerFactory):
     :param compression: whether to accept offers of ``permessage-deflate``.
     :param reports_progress: whether the sender of a slow message gets the event ``receiving``.
     :ivar clients: the connections that are past their handshake.
+    :ivar staggers: yields the stagger of the pings of each new connection.
     :ivar is_stopping: whether the node is stopping, so that handshakes are refused.
     """
 
@@ -653,6 +698,7 @@ class WebSocketFactory(WebSocketServerFactory):
         self.compression = compression
         self.reports_progress = reports_progress
         self.is_stopping = False
+        self.staggers = count(step=STAGGER_STEP)
         # Use a dict as an ordered set, so that simulations close connections in a fixed order.
         self.clients: dict[WebSocketProtocol, None] = {}
         self.protocol = _configured_protocol(pipeline.limits.line)

@@ -137,6 +137,8 @@ class Watches:
             for pattern in wanted:
                 check_pattern(self.limits, session, pattern)
         self._send_pending(session)
+        if wanted:
+            session.output.begin_pings()
         if isinstance(wanted, IndexQuery):
             return self._watch_query(session, wanted)
         return self._watch_patterns(session, wanted, position)
@@ -164,6 +166,7 @@ class Watches:
         database = selected(session)
         self._check_current()
         self._send_pending(session)
+        session.output.begin_pings()
         subscriptions = self.subscriptions
         with subscriptions.adding(session, database, [result.name]):
             topic = subscriptions.open_result(session, database, result)

@@ -79,10 +79,11 @@ class Batches:
             # A watcher's response normally waits until it has been sent the changes from its write.
             # While commits are stalled no changes are sent, so it must not wait then.
             is_done = not (isinstance(result, Error) or journal.is_stalled)
-            has_written = is_done and self._operations[call.operation].writes
+            is_write = is_done and self._operations[call.operation].writes
+            has_written = is_write and call.operation != "publish"
             if not must_wait:
                 must_wait = self._changes.before_response(session, call.arguments, has_written)
-            if has_written and session.watches.results and call.operation != "publish":
+            if has_written and session.watches.results:
                 must_wait |= self._changes.reruns.must_wait(session)
         data = session.encoding.response(call, result)
         if isinstance(result, Error):

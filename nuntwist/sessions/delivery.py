@@ -114,7 +114,8 @@ class Delivery:
         others: list[Session] = []
         size = len(data)
         for session in sessions:
-            if session.output.dirty or not session.output.direct:
+            output = session.output
+            if output.dirty or not output.direct:
                 others.append(session)
                 continue
             try:
@@ -123,6 +124,9 @@ class Delivery:
                 taken = 0
             if taken < size:
                 session.write(data[taken:])
+            output.until_ping -= size
+            if output.until_ping <= 0:
+                output.ping()
         self._counters.deliveries += len(sessions) - len(others)
         return others
 
@@ -162,8 +166,10 @@ class Delivery:
             output.count_buffered(len(data))
             if self._slow_readers.fits(session, len(data)):
                 session.write(data)
+                output.count_written(len(data))
         elif not output.discarded:
             session.write(data)
+            output.count_written(len(data))
 
     def _note_ready(self, session: Session, size: int) -> None:
         output = session.output
@@ -187,13 +193,18 @@ class Delivery:
                 taken = 0
             if taken < len(data):
                 session.write(data[taken:])
+            output.until_ping -= len(data)
+            if output.until_ping <= 0:
+                output.ping()
 
     def send_ready(self, session: Session) -> None:
         """Send the output that was queued behind other sessions, or behind a long key listing."""
         if session.output.streaming or session.status.closed:
             return
         if session.output.ready:
-            session.write(session.output.take_ready())
+            data = session.output.take_ready()
+            session.write(data)
+            session.output.count_written(len(data))
         self.wake(session)
 
     def hold_events(self, session: Session, events: list[Item]) -> None:
@@ -235,8 +246,16 @@ class Delivery:
         session.output.set_paused(paused)
         self._slow_readers.note_pause(session, unsent)
 
+    def pong(self, session: Session, payload: bytes) -> bool:
+        """Handle a pong of a WebSocket client, and return whether it has confirmed any output."""
+        if not session.output.pong(payload):
+            return False
+        self.wake(session)
+        return True
+
     def drained(self, session: Session) -> Deferred[None]:
-        """Return a Deferred that fires when a session's output is all sent, or it disconnects."""
+        """Return a Deferred that fires at the next :meth:`wake` that finds a session's output all
+        sent, or when the session disconnects."""
         return self._drained.setdefault(session, Deferred())
 
     def forget(self, session: Session) -> None:

@@ -15,6 +15,8 @@ An item skips each part in which it has nothing to wait for. Usually that is all
 batch, which :meth:`Output.end_batches` then writes directly to the socket.
 :mod:`nuntwist.sessions.delivery` sends everything else, and enforces the limits. While the queue is
 empty, a visible event and the response to a fast ``get`` are written without entering it.
+
+Output that leaves the queue is counted for :mod:`nuntwist.sessions.flow_control`.
 """
 
 from __future__ import annotations
@@ -24,6 +26,13 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct, structs
+
+from nuntwist.sessions.flow_control import FlowControl
+
+BEHIND: Final = 64 << 10
+"""The bytes of unsent output above which a session counts as a slow reader."""
+_NO_PING: Final = (1 << 30) - 1
+"""The distance to the next ping without flow control. Python computes faster below 2**30."""
 
 OutputKind: TypeAlias = Literal["response", "read", "watch", "parked", "event", "batch"]
 """The kind of a queued piece of output. It decides what happens to the output if commits stall:
@@ -130,6 +139,9 @@ class Output:
     :ivar streaming: whether a long response is being sent, so that nothing else may be written.
     :ivar discarded: whether the session has disconnected or exceeded a limit of output.
     :ivar unsent: the bytes that are ready, held, or were given to a paused transport.
+    :ivar flow: the flow control of a WebSocket of the JSON dialect; otherwise None.
+    :ivar until_ping: the bytes that may be written before :meth:`ping` must be called.
+    :ivar congested: a copy of ``flow.is_congested``, for the fast paths.
     :ivar room: how many more bytes of responses the session may produce before it must yield.
     """
 
@@ -144,6 +156,9 @@ class Output:
     streaming: bool = False
     discarded: bool = False
     unsent: int = 0
+    flow: FlowControl | None = None
+    until_ping: int = _NO_PING
+    congested: bool = False
     room: int = 0
 
     # -- the log index -----------------------------------------------------------------------
@@ -273,6 +288,9 @@ class Output:
                     taken = 0
                 if taken < len(data):
                     session.write(data[taken:])
+                output.until_ping -= len(data)
+                if output.until_ping <= 0:
+                    output.ping()
             else:
                 output.items = [batch]
                 output.ready = 1
@@ -378,6 +396,11 @@ class Output:
         buffer."""
         return bool(self.paused or self.held or self.ready)
 
+    @property
+    def is_slow(self) -> bool:
+        """Whether the client reads too slowly for its watches, so that they must skip states."""
+        return self.paused or self.congested or self.unsent > BEHIND
+
     def set_paused(self, paused: bool) -> None:
         """Record that the buffer of the transport has become full, or empty again."""
         self.paused = paused
@@ -401,9 +424,53 @@ class Output:
         self.held = 0
         self.parked = 0
         self.discarded = True
+        self.flow = None
+        self.congested = False
         self.direct = False
 
     def _update_direct(self) -> None:
         self.direct = not (
             self.held or self.ready or self.paused or self.streaming or self.discarded
         )
+
+    # -- flow control ------------------------------------------------------------------------
+
+    def use_flow_control(self, flow: FlowControl) -> None:
+        """Give the session the means of sending pings. It sends none before :meth:`begin_pings`."""
+        self.flow = flow
+
+    def begin_pings(self) -> None:
+        """Count the output from now on, because the session begins to watch. The first ping is
+        sent at once, and so measures the line before the first load fills it."""
+        if self.flow is not None and not self.flow.has_begun:
+            self.until_ping = 0
+            self.ping()
+
+    def count_written(self, size: int) -> None:
+        """Count bytes that were just written, and send a ping if one is due. The hot loops of a
+        fan-out do the same without this call."""
+        self.until_ping -= size
+        if self.until_ping <= 0:
+            self.ping()
+
+    def ping(self) -> None:
+        """Send the ping that is due, because ``until_ping`` is used up."""
+        if (flow := self.flow) is None:
+            self.until_ping = _NO_PING
+            return
+        self.until_ping = flow.ping(excess=-self.until_ping)
+        self.congested = flow.is_congested
+
+    def pong(self, payload: bytes) -> bool:
+        """Handle a pong, and return whether it has confirmed any output."""
+        if (flow := self.flow) is None or not flow.pong(payload):
+            return False
+        self.congested = flow.is_congested
+        return True
+
+    def drops_message(self, is_visitor: bool) -> bool:
+        """Whether a published message must be dropped. Messages cannot be merged, so a congested
+        connection still takes a burst, and a back end takes them until its transport is full."""
+        if self.paused or self.unsent > BEHIND:
+            return True
+        return is_visitor and self.congested and self.flow is not None and self.flow.is_late

@@ -185,7 +185,7 @@ class LineConnection(Connection):
 
 
 class FrameConnection(Connection):
-    """A WebSocket client.
+    """A WebSocket client. It ignores the pings of flow control, so the node does not slow it.
 
     :param path: the path of the HTTP upgrade request.
     """
@@ -202,14 +202,14 @@ class FrameConnection(Connection):
     def received(self) -> list[str]:
         """The texts that the client has received since the last call."""
         texts = []
-        for opcode, payload in self.received_frames():
+        for opcode, payload in _without_flow_control(self.received_frames()):
             texts.append(payload.decode() if opcode == 1 else f"<opcode {opcode}>")
         return texts
 
     def received_frames(self) -> list[tuple[int, bytes]]:
         """The frames (opcode, payload) that the client has received since the last call."""
         frames, self._buffer = split_frames(self._buffer + self.taken())
-        return frames
+        return _without_flow_control(frames)
 
     def ask(self, text: str) -> list[str]:
         """Send a command, and return the response."""
@@ -258,6 +258,10 @@ class PageConnection(FrameConnection):
             if message["method"] == "changes"
         ]
         return [change for batch in changes for change in batch]
+
+
+def _without_flow_control(frames: list[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
+    return [(opcode, payload) for opcode, payload in frames if not (opcode == 9 and payload)]
 
 
 def split_frames(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:

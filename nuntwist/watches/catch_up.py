@@ -7,6 +7,10 @@ when the client has read the previous one, so it never gets an older value after
 changes of its live queries (windows) follow the values. Only the last chunk has a position, so the
 client never applies part of a transaction.
 
+A catch-up of a congested connection (:mod:`nuntwist.sessions.flow_control`) waits for pongs before
+its first chunk. It never waits for one afterwards, nor while a response depends on it, because the
+node may not be reading the connection.
+
 Each step is a task in the session's own queue (:mod:`nuntwist.scheduling.scheduler`), so the work
 is charged to that session and does not delay others.
 """
@@ -14,7 +18,6 @@ is charged to that session and does not delay others.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
@@ -34,7 +37,7 @@ from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.sessions.topics import KeyTopic
 from nuntwist.sessions.watch_set import ReadScope
-from nuntwist.watches.notifications import BEHIND, Notifications
+from nuntwist.watches.notifications import Notifications
 from nuntwist.watches.query_reruns import Reruns
 from nuntwist.watches.resume import STEP_KEYS, Keys
 
@@ -50,6 +53,11 @@ unsent."""
 MAX_KEYS: Final = 25_000
 """The maximum number of changed keys that may be queued for a session. Beyond that the session is
 closed, and its client can reconnect and resume its watches."""
+MAX_WAITING_KEYS: Final = MAX_KEYS // 2
+"""A catch-up with more keys waits for no pong, so that only a full socket gets a session closed."""
+MAX_REPEATED_BYTES: Final = 1 << 10
+"""A congested writer that is still waiting for a position gets its own changes ahead of their
+responses only if they are this short. Longer ones would fill its line with outdated values."""
 MAX_STEP: Final = 4
 """The longest time that one step may spend refreshing live queries, as a multiple of
 ``Limits.turn_seconds``. Steps are lengthened when the results change faster than shorter steps can
@@ -79,6 +87,8 @@ class _Behind:
     :ivar size: the bytes that are charged to the session's watch memory.
     :ivar backlog: how many keys and live queries waited before the last chunk; None at first.
     :ivar is_slow: whether the client has read too slowly since the session fell behind.
+    :ivar may_wait: whether the catch-up may still wait for pongs.
+    :ivar awaited: the bytes of output when it began to wait for pongs; None if it has not.
     :ivar has_sent: whether a chunk was sent without a log position. The client applies it only when
         a position follows.
     :ivar setbacks: how many steps had to refresh a live query again, and then reached their time or
@@ -98,6 +108,8 @@ class _Behind:
     size: int = 0
     backlog: int | None = None
     is_slow: bool = False
+    may_wait: bool = True
+    awaited: int | None = None
     has_sent: bool = False
     setbacks: int = 0
     starved_at: float = 0.0
@@ -153,6 +165,7 @@ class CatchUp:
         behind.source = keys
         behind.source_ready = ready
         behind.done = done
+        self._stop_waiting(session, behind)
         if window is not None:
             behind.collected[window] = UNKNOWN
         if is_new and not (
@@ -198,7 +211,7 @@ class CatchUp:
         behind, is_new = self._state_of(session)
         if is_new:
             self._later(session, behind)
-        behind.is_slow |= session.output.paused or session.output.unsent > BEHIND
+        behind.is_slow |= session.output.is_slow
         if topic is not None:
             self._collect_keys(session, behind, [topic])
 
@@ -214,12 +227,12 @@ class CatchUp:
         behind = self.sessions.get(session)
         return behind is not None and bool(behind.keys or behind.windows)
 
-    def must_wait(self, session: Session, written: Iterable[bytes], may_work: bool) -> bool:
+    def must_wait(self, session: Session, written: list[bytes], may_work: bool) -> bool:
         """Whether the response to a write must wait until its session has caught up. A slow reader
         might take very long to catch up, so it is sent just the written keys now, and does not
         wait.
 
-        :param written: the keys of the write.
+        :param written: the keys of the write; empty if they are unknown, as for a function.
         :param may_work: whether the CPU time is now charged to this session, so that a chunk may be
             sent at once.
         """
@@ -227,12 +240,23 @@ class CatchUp:
         if behind is None or not behind.is_for(session):
             return False
         if not behind.is_slow:
+            self._stop_waiting(session, behind)
             return not (may_work and session.output.direct and self._step(session, behind))
-        if own := [key for key in written if key in behind.keys]:
-            behind.has_sent = True
-            text = self._notifications.changes(behind.scope, map(behind.entry, own), (), False)
-            self._notifications.write((session,), text)
+        self._send_own_changes(session, behind, written)
         return False
+
+    def _send_own_changes(self, session: Session, behind: _Behind, written: list[bytes]) -> None:
+        """Send a slow reader the keys that it has written, without a position."""
+        entries = [behind.entry(key) for key in written if key in behind.keys]
+        if behind.has_sent and session.output.congested:
+            entries = [entry for entry in entries if len(entry) <= MAX_REPEATED_BYTES]
+        # Even an empty message tells the client that its watches lack the write, so that a page
+        # does not remove its own new row until the live query has it.
+        may_lack_write = not written or bool(session.watches.windows)
+        if entries or (may_lack_write and not behind.has_sent):
+            behind.has_sent = True
+            text = self._notifications.changes(behind.scope, entries, (), has_position=False)
+            self._notifications.write((session,), text)
 
     def release_all_responses(self) -> None:
         """Release all responses that are held back until their session has caught up. Those
@@ -262,6 +286,8 @@ class CatchUp:
         for topic in topics:
             entries = reversed(list(topic.since(session.watches.known)))
             self._add(session, behind, {entry[KEY]: entry[VERSION] == EXPIRED for entry in entries})
+        if len(behind.keys) > MAX_WAITING_KEYS:
+            self._stop_waiting(session, behind)
         if len(behind.keys) > MAX_KEYS:
             reason = "changed keys wait for it; the client reads too slowly for the keys it watches"
             self._close(session, f"over {MAX_KEYS} {reason}")
@@ -345,6 +371,8 @@ class CatchUp:
                     # reset the count of steps in which they failed to catch up.
                     behind.setbacks = 0
                     behind.is_slow = True
+            elif self._awaits_pong(session, behind):
+                wait = self._delivery.drained(session)
             elif self._step(session, behind):
                 return
         except Exception:
@@ -357,12 +385,33 @@ class CatchUp:
         else:
             wait.addCallback(lambda _: self._later(session, behind))
 
+    def _awaits_pong(self, session: Session, behind: _Behind) -> bool:
+        """Whether a catch-up must wait, because earlier output is still on its way."""
+        flow = session.output.flow
+        if flow is None or not (flow.is_congested and behind.may_wait):
+            return False
+        if behind.awaited is None:
+            behind.awaited = flow.sent
+            behind.is_slow = True
+            self._counters.congestion_waits += 1
+        # Later output does not count, or steady messages or responses could starve the watches.
+        return flow.confirmed < behind.awaited
+
+    def _stop_waiting(self, session: Session, behind: _Behind) -> None:
+        """Let a catch-up run to its end without waiting for pongs."""
+        if behind.may_wait:
+            behind.may_wait = False
+            if behind.awaited is not None:
+                self._delivery.wake(session)
+
     def _step(self, session: Session, behind: _Behind) -> bool:
         """Send a chunk. If the backlog has not shrunk since the previous chunk, send all of it,
         because the session would otherwise never catch up.
 
         :return: whether the session is no longer behind.
         """
+        # A client applies only complete positions, so a pause now would only make the data older.
+        behind.may_wait = False
         self._notifications.review()
         if behind.is_for(session):
             self._collect_all_keys(session, behind)

@@ -24,8 +24,6 @@ from nuntwist.sessions.topics import LiveTopic
 from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.watches.resume import position_of
 
-BEHIND: Final = 64 << 10
-"""The bytes of unsent output above which a session counts as a slow reader."""
 MIN_CHARGE: Final = 2e-6
 """If refreshing a live query costs each watcher fewer seconds than this, their CPU accounts are not
 charged, because the accounting would cost as much as the refresh."""
@@ -53,6 +51,7 @@ class Notifications:
     _counters: Counters
     _messages_in_turn: int = 0
     _has_logged_drop: bool = False
+    _has_logged_slow_reader: bool = False
 
     def changes(
         self,
@@ -118,8 +117,10 @@ class Notifications:
             others = [c for c in sessions if not name or c.identity.name != name]
             if suspended := self._subscriptions.suspended:
                 others = [session for session in others if session not in suspended]
-            ready = [c for c in others if not c.output.paused and c.output.unsent <= BEHIND]
-            self._counters.messages_dropped += len(others) - len(ready)
+            is_visitor = isinstance(scope.policy, VisitorPolicy)
+            ready = [c for c in others if not c.output.drops_message(is_visitor)]
+            if len(ready) < len(others):
+                self._drop_for_slow_readers(len(others) - len(ready))
             self.write(ready, scope.notify(b"message", b"", fields))
 
     def _within_allowance(self, groups: list[_Group], size: int) -> list[_Group]:
@@ -134,6 +135,16 @@ class Notifications:
             return groups
         self._drop_messages(visitors)
         return [group for group in groups if not isinstance(group[0].policy, VisitorPolicy)]
+
+    def _drop_for_slow_readers(self, count: int) -> None:
+        self._counters.messages_dropped += count
+        if not self._has_logged_slow_reader:
+            self._has_logged_slow_reader = True
+            _logger.info(
+                "dropped published messages for a client that reads too slowly; if that happens"
+                " often, publish fewer or smaller ones. The metric messages_dropped counts further"
+                " ones"
+            )
 
     def _drop_messages(self, count: int) -> None:
         self._counters.messages_dropped += count

@@ -47,7 +47,7 @@ from nuntwist.sessions.topics import (
     WindowTopic,
 )
 from nuntwist.watches.catch_up import CatchUp
-from nuntwist.watches.notifications import BEHIND, Notifications
+from nuntwist.watches.notifications import Notifications
 from nuntwist.watches.query_reruns import Reruns
 
 SLICE: Final = 256
@@ -174,11 +174,7 @@ class ChangeSender:
         if session.watches.known == self._tracker.sequence:
             return
         message = None
-        if not (
-            session in self.catch_up.sessions
-            or session.output.paused
-            or session.output.unsent > BEHIND
-        ):
+        if not (session.output.is_slow or session in self.catch_up.sessions):
             message = self._message_for(session, {}, self._is_own_turn(session))
         if message is None:
             self.catch_up.collect(session)
@@ -198,7 +194,7 @@ class ChangeSender:
         self.update(session)
         if not has_written or session not in self.catch_up.sessions:
             return False
-        written = _written_keys(arguments)
+        written = list(_written_keys(arguments))
         return self.catch_up.must_wait(session, written, self._is_own_turn(session))
 
     def heartbeat(self, session: Session) -> bytes:
@@ -281,7 +277,7 @@ class ChangeSender:
         for session in released:
             if session.watches.count:
                 self.update(session)
-            if not self.catch_up.must_wait(session, written=(), may_work=False):
+            if not self.catch_up.must_wait(session, written=[], may_work=False):
                 self._delivery.unpark(session)
 
     def _begin(self, source: ChangeSource) -> _Pass:
@@ -372,7 +368,7 @@ class ChangeSender:
                 continue
             message = None
             signature: object = None
-            if not (session.output.paused or session.output.unsent > BEHIND or session in behind):
+            if not (session.output.is_slow or session in behind):
                 if is_only_source:
                     signature = known if known > floor else floor
                 elif session.watches.count <= FEW_WINDOWS:

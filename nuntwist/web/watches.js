@@ -283,10 +283,15 @@ export class Watches {
   notifySoon() {
     if (this.#hasFrame) return;
     this.#hasFrame = true;
-    const notify = () => this.#hasFrame && this.notify();
+    const notify = () => this.notifyIfDue();
     if (!globalThis.requestAnimationFrame) return queueMicrotask(notify);
     requestAnimationFrame(notify);
     setTimeout(notify, FRAME_MS);
+  }
+
+  /** Call the watches now, if they wait for the next frame. */
+  notifyIfDue() {
+    if (this.#hasFrame) this.notify();
   }
 
   /** Call the watches whose keys have changed, unless a batch of changes is still arriving.

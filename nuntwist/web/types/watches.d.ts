@@ -59,6 +59,8 @@ export declare class Watches {
     markWindow(window: Window): void;
     /** Call the watches before the next frame. */
     notifySoon(): void;
+    /** Call the watches now, if they wait for the next frame. */
+    notifyIfDue(): void;
     /** Call the watches whose keys have changed, unless a batch of changes is still arriving.
      * @param {boolean} [isTyping] Set during an `input` event. Only the watches of newly written keys
      *   are then called, and they are called even during a batch, because a keystroke that is not

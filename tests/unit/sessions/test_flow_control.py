@@ -1,0 +1,378 @@
+"""A page on a slow line gets the newest state, and a fast or silent client is not slowed."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from nuntwist.sessions.flow_control import MAX_PINGS, MIN_LIMIT, PING_BYTES, FlowControl
+from nuntwist.testing import client_frame, split_frames
+from nuntwist.watches import catch_up
+from tests.support.memory_nodes.line import PING, PONG, LinePage
+from tests.support.memory_nodes.rules import Site, site_with_functions
+
+SLOW = 50_000
+"""400 kbit/s, in bytes a second."""
+FAST = math.inf
+RULES = """
+auth.upload = "100MiB/minute"
+
+[keys."board/{id}"]
+list = "anyone"
+write = "anyone"
+publish = "anyone"
+rate = "1000/second"
+max_bytes = 200000
+
+[functions.canvas]
+call = "anyone"
+
+[functions.draw]
+call = "anyone"
+"""
+FUNCTIONS = """
+from nuntwist.app import App
+app = App()
+
+@app.query
+def canvas(context):
+    return context.get("board/0")
+
+@app.transaction
+def draw(context):
+    context.set("board/0", {"at": 0})
+"""
+WATCHES: dict[str, dict[str, Any]] = {
+    "key": {"patterns": ["board/0"]},
+    "pattern": {"patterns": ["board/*"]},
+    "query": {"query": {"pattern": "board/*", "limit": 50}},
+    "function": {"call": {"name": "canvas", "args": {}}},
+}
+
+
+class Board:
+    """A node whose back end changes ``board/*``, and a visitor's page that watches it."""
+
+    def __init__(self, rate: float, round_trip: float = 0.0, watch: str = "pattern") -> None:
+        self.site: Site = site_with_functions(rules=RULES, code=FUNCTIONS)
+        self.clock = self.site.node.clock
+        self.counters = self.site.node.node.counters
+        self.page = LinePage(self.site.visitor("ann"), rate, round_trip)
+        self._shown_key = "result" if watch == "function" else "board/0"
+        self.change(size=0)
+        self.page.request("watch", **WATCHES[watch])
+        self.clock.advance(1.0)
+
+    def value(self, size: int) -> dict[str, Any]:
+        return {"at": self.clock.seconds(), "text": "x" * size}
+
+    def change(self, size: int = 10_000, keys: int = 1) -> None:
+        self.site.set({f"board/{key}": self.value(size) for key in range(keys)})
+
+    def publish(self, size: int = 1_000) -> None:
+        self.site.back_end.call("publish", key="board/cursor", value="x" * size)
+
+    @property
+    def age(self) -> float:
+        """How many seconds ago the value that the page shows was written."""
+        return float(self.clock.seconds() - self.page.shown[self._shown_key]["at"])
+
+    def run(self, seconds: float, act: Callable[[], object], per_second: int = 20) -> float:
+        """Repeat an action, and return the greatest age of the page's data."""
+        ages = []
+        for _ in range(round(seconds * per_second)):
+            act()
+            self.clock.advance(1 / per_second)
+            ages.append(self.age)
+        return max(ages)
+
+    def congest(self) -> None:
+        """Send more than the limit, while the page responds to no ping."""
+        self.page.answered_pings = "none"
+        self.run(0.5, self.change)
+        assert self.counters.congestion_waits == 1
+
+
+def bound(size: int) -> float:
+    """Return the promised age on the slow line, for changed values of that many bytes."""
+    return 2.0 + 3 * size / SLOW
+
+
+# -- a slow line ---------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("watch", WATCHES)
+@pytest.mark.parametrize("size", [3_000, 10_000, 100_000])
+def test_a_page_on_a_slow_line_stays_current(watch: str, size: int) -> None:
+    board = Board(SLOW, round_trip=0.1, watch=watch)
+    board.change(size=0)
+    assert board.run(15.0, lambda: board.change(size)) < bound(size)
+    asked_at = board.clock.seconds()
+    write = board.page.request("set", key="board/mine", value=1)
+    board.run(bound(size), lambda: board.change(size))
+    assert board.page.responses[write] < asked_at + bound(size)
+    board.clock.advance(bound(size))
+    last = board.site.value("board/0")
+    assert last in (board.page.shown.get("board/0"), board.page.shown.get("result"))
+
+
+@pytest.mark.parametrize("answered_pings", ["all", "newest"])
+def test_many_busy_keys_are_shown_at_complete_positions(answered_pings: str) -> None:
+    board = Board(SLOW)
+    board.page.answered_pings = answered_pings
+    assert board.run(20.0, lambda: board.change(keys=20), per_second=5) < bound(200_000)
+
+
+def test_the_changes_behind_a_long_first_load_are_merged() -> None:
+    board = Board(SLOW, watch="key")
+    board.site.set({f"board/old-{number}": "x" * 10_000 for number in range(50)})
+    load = board.page.request("watch", patterns=["board/*"])
+    board.run(11.0, board.change)
+    assert load in board.page.responses
+    assert board.run(10.0, board.change) < 11.0
+    assert board.run(5.0, board.change) < bound(10_000)
+
+
+def test_a_page_that_drags_a_large_value_does_not_fill_its_own_line() -> None:
+    board = Board(SLOW)
+    board.change()
+
+    def drag() -> None:
+        board.page.request("merge", key="board/0", value={"at": board.clock.seconds()})
+
+    assert board.run(8.0, drag) < bound(10_000)
+
+
+@pytest.mark.parametrize("rate", [SLOW * 8, FAST])
+@pytest.mark.parametrize("was_busy", [False, True])
+def test_a_stall_is_not_replayed(rate: float, was_busy: bool) -> None:
+    board = Board(rate)
+    board.run(3.0 if was_busy else 0.05, board.change)
+    board.page.rate = 0
+    board.page.changes.clear()
+    board.run(5.0, board.change)
+    board.page.rate = rate
+    board.run(0.5, board.change)
+    assert board.age < 0.3
+    assert len(board.page.changes) < 25
+
+
+# -- published messages --------------------------------------------------------------------------
+
+
+def test_a_lasting_excess_of_messages_is_dropped_and_starves_no_watch() -> None:
+    board = Board(SLOW)
+
+    def act() -> None:
+        board.publish(600)
+        board.change(size=0)
+
+    board.change(size=0)
+    board.run(15.0, act, per_second=60)
+    assert board.run(5.0, act, per_second=60) < 3.0
+    board.run(5.0, lambda: board.publish(2_000), per_second=60)
+    assert board.counters.messages_dropped > 100
+
+
+def test_a_distant_client_gets_a_whole_burst_of_messages() -> None:
+    board = Board(FAST, round_trip=0.3)
+    board.clock.advance(30.0)
+    for _ in range(200):
+        board.publish()
+    board.clock.advance(1.0)
+    assert len(board.page.heard) == 200
+
+
+def test_a_back_end_loses_no_message_to_a_late_pong() -> None:
+    board = Board(SLOW)
+    back_end = LinePage(board.site.node.page("d", "t"), SLOW)
+    back_end.request("watch", patterns=["board/cursor"])
+    board.clock.advance(1.0)
+    board.run(4.0, lambda: board.publish(5_000))
+    board.clock.advance(10.0)
+    assert (len(back_end.heard), len(board.page.heard) < 80) == (80, True)
+
+
+# -- clients that must not be slowed -------------------------------------------------------------
+
+
+def new_keys(board: Board, count: int, size: int) -> Iterator[None]:
+    for start in range(0, 1 << 30, count):
+        lines = [f'set board/n{start + number} "{"x" * size}"' for number in range(count)]
+        board.site.node.admin("use-db d t", "\n".join(lines)).close()
+        board.change(size=0)
+        yield None
+
+
+@pytest.mark.parametrize(("count", "size"), [(5, 10_000), (500, 100)])
+def test_a_distant_client_keeps_up_with_a_megabyte_a_second(count: int, size: int) -> None:
+    board = Board(FAST, round_trip=0.3)
+    stream = new_keys(board, count, size)
+    board.run(0.6, stream.__next__)
+    assert board.run(1.5, stream.__next__) < 0.7
+    assert board.run(1.0, stream.__next__) < 0.25
+
+
+def test_a_distant_client_with_few_changes_gets_each_of_them() -> None:
+    board = Board(FAST, round_trip=0.3)
+    board.run(20.0, lambda: board.change(1_000), per_second=10)
+    assert (board.counters.congestion_waits, board.page.pings > 10) == (0, True)
+
+
+def test_a_client_that_has_never_responded_gets_every_change() -> None:
+    board = Board(FAST)
+    silent = board.site.visitor("bob")
+    silent.call("watch", patterns=["board/0"])
+    silent.changes()
+    board.run(2.0, board.change)
+    assert len(silent.changes()) == 40
+
+
+def test_many_waiting_keys_are_sent_before_they_would_close_the_session(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(catch_up, "MAX_WAITING_KEYS", 10)
+    board = Board(FAST)
+    board.congest()
+    board.change(size=0, keys=11)
+    board.clock.advance(0.1)
+    assert "board/10" in board.page.shown
+
+
+# -- nothing else waits for a pong ---------------------------------------------------------------
+
+
+@pytest.mark.parametrize("watch", WATCHES)
+@pytest.mark.parametrize(
+    ("method", "params"),
+    [
+        ("get", {"key": "board/0"}),
+        ("set", {"key": "board/0", "value": 1}),
+        ("call", {"name": "draw", "args": {}}),
+        ("publish", {"key": "board/cursor", "value": 1}),
+        *(("watch", params) for params in WATCHES.values()),
+    ],
+)
+def test_no_request_waits_for_a_pong(watch: str, method: str, params: dict[str, Any]) -> None:
+    board = Board(FAST, watch=watch)
+    board.congest()
+    requests = [board.page.request(method, **params) for _ in range(3)]
+    board.clock.advance(0.1)
+    assert list(board.page.responses)[-3:] == requests
+
+
+@pytest.mark.parametrize(("watch", "keys"), [("key", ["board/0"]), ("query", []), ("function", [])])
+def test_a_congested_writer_learns_before_the_response_that_its_watches_lack_the_write(
+    watch: str, keys: list[str]
+) -> None:
+    board = Board(FAST, watch=watch)
+    board.congest()
+    board.page.arrivals.clear()
+    board.page.request("set", key="board/0", value="x" * 5_000)
+    board.clock.advance(0.1)
+    notification, response = board.page.arrivals
+    assert "result" in response
+    assert "position" not in notification["params"]
+    assert [change["key"] for change in notification["params"]["changes"]] == keys
+
+
+def test_the_pong_to_a_heartbeat_ends_a_congestion() -> None:
+    board = Board(FAST)
+    board.congest()
+    board.page.answered_pings = "newest"
+    board.page.connection.protocol.ping()
+    board.clock.advance(0.1)
+    assert board.page.shown["board/0"] == board.site.value("board/0")
+
+
+def test_a_closed_connection_leaves_no_catch_up_behind() -> None:
+    board = Board(FAST)
+    board.congest()
+    board.page.connection.close()
+    board.clock.advance(0.1)
+    assert board.site.node.node.pipeline.changes.catch_up.sessions == {}
+
+
+# -- pings and pongs -----------------------------------------------------------------------------
+
+
+def test_the_watchers_of_a_key_are_not_all_pinged_at_the_same_change() -> None:
+    board = Board(FAST)
+    pages = [LinePage(board.site.visitor(f"user{number}"), FAST) for number in range(32)]
+    for page in pages:
+        page.request("watch", patterns=["board/0"])
+    board.clock.advance(1.0)
+    totals = [sum(page.pings for page in pages)]
+    for _ in range(32):
+        board.run(0.05, lambda: board.change(900))
+        totals.append(sum(page.pings for page in pages))
+    assert max(after - before for before, after in pairwise(totals)) <= 4
+    assert totals[-1] >= 32 * 2
+
+
+def test_only_a_watcher_of_the_json_dialect_is_pinged() -> None:
+    board = Board(FAST)
+    classic = board.site.node.ws()
+    classic.ask("use-db d t;watch board/0")
+    reader = LinePage(board.site.visitor("bob"), FAST)
+    reader.request("watch", patterns=[])
+    board.run(0.5, lambda: (board.change(), reader.request("get", key="board/0")))
+    assert reader.pings == 0
+    assert PING not in [opcode for opcode, _ in split_frames(classic.taken())[0]]
+
+
+@pytest.mark.parametrize("cut", [1, 10, 22, 30])
+def test_a_pong_is_understood_however_it_arrives(cut: int) -> None:
+    board = Board(FAST)
+    board.congest()
+    session = board.page.connection.protocol.session
+    request = {"jsonrpc": "2.0", "id": 1, "method": "get", "params": {"key": "board/x"}}
+    pong = client_frame(session.output.flow.last_ping()[2:], PONG)
+    data = pong + client_frame(json.dumps(request).encode())
+    board.page.connection.deliver(data[:cut])
+    board.page.connection.deliver(data[cut:])
+    board.clock.advance(0.1)
+    assert (session.output.congested, 1 in board.page.responses) == (False, True)
+
+
+@pytest.mark.parametrize("payload", [b"", b"x" * 16, b"9" * 16, b"-1", b"0" * 16, b"1" * 125])
+def test_a_pong_that_responds_to_no_ping_changes_nothing(payload: bytes) -> None:
+    board = Board(FAST)
+    board.congest()
+    board.page.connection.deliver(client_frame(payload, PONG))
+    assert board.page.connection.protocol.session.output.congested
+    assert not board.page.connection.closed
+
+
+def test_the_unanswered_pings_are_limited_and_the_rest_is_confirmed_later() -> None:
+    frames: list[bytes] = []
+    flow = FlowControl(frames.append, lambda: 0.0, stagger=0)
+    flow.ping(excess=0)
+    flow.pong(frames.pop()[2:])
+    for _ in range(3 * MAX_PINGS):
+        flow.ping(excess=0)
+    assert (len(frames), flow.sent) == (MAX_PINGS, 3 * MAX_PINGS * PING_BYTES)
+    flow.pong(frames[-1][2:])
+    assert flow.is_congested
+    flow.pong(frames[-1][2:])
+    assert (flow.confirmed, flow.is_congested) == (flow.sent, False)
+
+
+def test_pongs_that_arrive_together_after_a_stall_do_not_raise_the_limit() -> None:
+    frames: list[bytes] = []
+    now = 0.0
+    flow = FlowControl(frames.append, lambda: now, stagger=0)
+    flow.ping(excess=0)
+    flow.pong(frames.pop()[2:])
+    for _ in range(20):
+        flow.ping(excess=0)
+    now = 10.0
+    for frame in frames:
+        flow.pong(frame[2:])
+    flow.ping(excess=MIN_LIMIT)
+    assert flow.is_congested
