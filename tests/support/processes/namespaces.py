@@ -177,6 +177,14 @@ class Network:
         self._iptables(place, "-A", "OUTPUT", "-o", "eth0", "-j", "DROP")
         self._iptables(place, "-A", "INPUT", "-i", "eth0", "-j", "DROP")
 
+    def limit(self, place: int, rate: str) -> None:
+        """Pass the packets for a host through a token bucket, with a rate such as ``400kbit``."""
+        outer = f"{self._bridge}-{place}"
+        # Otherwise the bucket would get packets that are larger than its burst.
+        _run("ip", "link", "set", outer, "gso_max_size", "1500")
+        bucket = "tbf", "rate", rate, "burst", "4kb", "latency", "200ms"
+        _run("tc", "qdisc", "replace", "dev", outer, "root", *bucket)
+
     def signal(self, place: int, number: int) -> None:
         """Send a signal to all processes of a host."""
         signalled = {os.getpid()}

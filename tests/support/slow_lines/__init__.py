@@ -1,0 +1,1 @@
+"""A page behind a real token bucket: ``scene`` runs it, and ``page.js`` is its code."""
