@@ -267,15 +267,15 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         self._open_session(self.factory.pipeline, FRAMES, peer, may_be_admin=may_be_admin)
         if self._is_json:
             self._speak_json(deflated_frame if self._may_deflate else frame)
-            self._start_flow_control()
+            self._add_flow_control()
         self._drop_handshake()
         if awaits_admin(self.transport):
             self._must_name_user = True
             self._policy.admin_logins.start(self)
 
-    def _start_flow_control(self) -> None:
+    def _add_flow_control(self) -> None:
         assert self.session is not None
-        flow = FlowControl(self.session.write, self._policy.seconds, next(self.factory.staggers))
+        flow = FlowControl(self._policy.seconds, next(self.factory.staggers))
         self.session.output.use_flow_control(flow)
 
     def _drop_handshake(self) -> None:

@@ -138,7 +138,7 @@ class Watches:
                 check_pattern(self.limits, session, pattern)
         self._send_pending(session)
         if wanted:
-            session.output.begin_pings()
+            session.begin_flow_control()
         if isinstance(wanted, IndexQuery):
             return self._watch_query(session, wanted)
         return self._watch_patterns(session, wanted, position)
@@ -166,7 +166,7 @@ class Watches:
         database = selected(session)
         self._check_current()
         self._send_pending(session)
-        session.output.begin_pings()
+        session.begin_flow_control()
         subscriptions = self.subscriptions
         with subscriptions.adding(session, database, [result.name]):
             topic = subscriptions.open_result(session, database, result)

@@ -118,15 +118,14 @@ class Delivery:
             if output.dirty or not output.direct:
                 others.append(session)
                 continue
+            output.until_ping -= size
+            frames = data if output.until_ping > 0 else data + output.ping()
             try:
-                taken = session.send(data)
+                taken = session.send(frames)
             except OSError:
                 taken = 0
-            if taken < size:
-                session.write(data[taken:])
-            output.until_ping -= size
-            if output.until_ping <= 0:
-                output.ping()
+            if taken < len(frames):
+                session.write(frames[taken:])
         self._counters.deliveries += len(sessions) - len(others)
         return others
 
@@ -165,11 +164,9 @@ class Delivery:
         elif output.paused:
             output.count_buffered(len(data))
             if self._slow_readers.fits(session, len(data)):
-                session.write(data)
-                output.count_written(len(data))
+                session.write(output.with_ping(data))
         elif not output.discarded:
-            session.write(data)
-            output.count_written(len(data))
+            session.write(output.with_ping(data))
 
     def _note_ready(self, session: Session, size: int) -> None:
         output = session.output
@@ -187,15 +184,15 @@ class Delivery:
                 continue
             # This is the hot loop of a large fan-out, so it writes directly to the socket.
             data = output.take_ready()
+            output.until_ping -= len(data)
+            if output.until_ping <= 0:
+                data += output.ping()
             try:
                 taken = session.send(data)
             except OSError:
                 taken = 0
             if taken < len(data):
                 session.write(data[taken:])
-            output.until_ping -= len(data)
-            if output.until_ping <= 0:
-                output.ping()
 
     def send_ready(self, session: Session) -> None:
         """Send the output that was queued behind other sessions, or behind a long key listing."""
@@ -203,8 +200,7 @@ class Delivery:
             return
         if session.output.ready:
             data = session.output.take_ready()
-            session.write(data)
-            session.output.count_written(len(data))
+            session.write(session.output.with_ping(data))
         self.wake(session)
 
     def hold_events(self, session: Session, events: list[Item]) -> None:
@@ -248,8 +244,10 @@ class Delivery:
 
     def pong(self, session: Session, payload: bytes) -> bool:
         """Handle a pong of a WebSocket client, and return whether it has confirmed any output."""
-        if not session.output.pong(payload):
+        if (ping := session.output.pong(payload)) is None:
             return False
+        if ping:
+            session.write(ping)
         self.wake(session)
         return True
 

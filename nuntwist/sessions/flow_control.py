@@ -18,7 +18,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 PING_BYTES: Final = 16 << 10
 MIN_LIMIT: Final = 2 * PING_BYTES
@@ -38,20 +38,13 @@ PAYLOAD_BYTES: Final = 16
 _PING: Final = b"\x89\x10%016d"
 
 
-class _Mark(NamedTuple):
-    """A byte count at a time."""
-
-    size: int
-    time: float
-
-
 class FlowControl:
-    """The pings and pongs of one connection.
+    """The pings and pongs of one connection. The caller writes the frames that it returns.
 
-    :param write: passes a frame to the transport.
     :param seconds: returns the monotonic time.
     :param stagger: shortens the distance to the second ping by that many bytes, so that the
         watchers of one key do not all respond at the same change.
+    :ivar interval: the bytes of output after which the next ping is due; 0 before the first ping.
     :ivar sent: the bytes of output when the last ping was due.
     :ivar confirmed: the bytes of output that the client has received.
     :ivar is_congested: whether more than the flow-control limit is unconfirmed.
@@ -59,102 +52,90 @@ class FlowControl:
 
     __slots__ = (
         "_has_responded",
-        "_interval",
         "_pings",
         "_pongs",
         "_round_trip",
         "_seconds",
         "_stagger",
-        "_write",
         "confirmed",
+        "interval",
         "is_congested",
         "sent",
     )
 
-    def __init__(
-        self, write: Callable[[bytes], None], seconds: Callable[[], float], stagger: int
-    ) -> None:
-        self._write = write
+    def __init__(self, seconds: Callable[[], float], stagger: int) -> None:
         self._seconds = seconds
         self._stagger = stagger % PING_BYTES
-        self._interval = 0
         self._has_responded = False
+        self._round_trip = MAX_ROUND_TRIP
+        # When each unanswered ping was sent, by its byte count, oldest first.
+        self._pings: dict[int, float] = {}
+        # The time of each pong in the last period, with the bytes that it adds to the limit.
+        self._pongs: list[tuple[float, float]] = []
+        self.interval = 0
         self.sent = 0
         self.confirmed = 0
-        self._round_trip = MAX_ROUND_TRIP
-        # The unanswered pings, each with the bytes that were sent before it.
-        self._pings: list[_Mark] = []
-        # The pongs of the last period, each with the bytes that it adds to the limit.
-        self._pongs: list[_Mark] = []
         self.is_congested = False
-
-    def ping(self, excess: int) -> int:
-        """Send the first ping, or the one that is due after the amount that the last call returned.
-
-        :param excess: by how many bytes the output has exceeded that amount.
-        :return: the bytes of output after which the next ping is due.
-        """
-        self.sent += self._interval + excess
-        self._interval = PING_BYTES - self._stagger
-        self._stagger = 0
-        now = self._seconds()
-        self._send_ping(now)
-        self._update(now)
-        return self._interval
-
-    @property
-    def has_begun(self) -> bool:
-        """Whether the first ping was sent."""
-        return self._interval > 0
 
     @property
     def is_late(self) -> bool:
         """Whether a ping has been unanswered for ``LATE_SECONDS``."""
-        return bool(self._pings) and self._seconds() >= self._pings[0].time + LATE_SECONDS
+        oldest = next(iter(self._pings.values()), None)
+        return oldest is not None and self._seconds() >= oldest + LATE_SECONDS
+
+    def ping(self, excess: int) -> bytes:
+        """Return the first ping, or the one that is due after ``interval`` bytes.
+
+        :param excess: by how many bytes the output has exceeded the interval.
+        :return: a frame; empty while ``MAX_PINGS`` are unanswered.
+        """
+        self.sent += self.interval + excess
+        self.interval = PING_BYTES - self._stagger
+        self._stagger = 0
+        now = self._seconds()
+        self._update(now)
+        return self._new_ping(now)
 
     def last_ping(self) -> bytes:
         """Return the frame of the newest ping if it is unanswered; otherwise empty bytes."""
-        return _PING % self._pings[-1].size if self._pings else b""
+        return _PING % next(reversed(self._pings)) if self._pings else b""
 
-    def pong(self, payload: bytes) -> bool:
+    def pong(self, payload: bytes) -> bytes | None:
         """Handle a pong, which also stands for those of all earlier pings.
 
-        :return: False if it responds to no unanswered ping, and so was ignored.
+        :return: the frame of a ping that had to be left out, which is usually empty. None if the
+            pong responds to no unanswered ping, and so was ignored.
         """
         pings = self._pings
-        sizes = [ping.size for ping in pings]
-        if not payload.isdigit() or (confirmed := int(payload)) not in sizes:
-            return False
-        place = sizes.index(confirmed)
+        if not payload.isdigit() or (confirmed := int(payload)) not in pings:
+            return None
         now = self._seconds()
-        waited = now - pings[place].time
-        del pings[: place + 1]
+        waited = now - pings[confirmed]
+        has_left_out = self.sent not in pings
+        while confirmed in pings:
+            del pings[next(iter(pings))]
         self._round_trip = min(self._round_trip, waited)
         # Bytes that took longer than a period count only in part. Otherwise a large value, or the
         # pongs that arrive together after a stall, would make a slow line look fast.
         period = self._round_trip + QUEUE_SECONDS
         share = period / max(period, waited)
-        self._pongs.append(_Mark(int((confirmed - self.confirmed) * share), now))
+        self._pongs.append((now, (confirmed - self.confirmed) * share))
         self.confirmed = confirmed
         self._has_responded = True
-        if self.sent > sizes[-1]:
-            # The last ping was left out, because too many were unanswered.
-            self._send_ping(now)
         self._update(now)
-        return True
+        return self._new_ping(now) if has_left_out else b""
 
-    def _send_ping(self, now: float) -> None:
-        if len(self._pings) < MAX_PINGS:
-            self._pings.append(_Mark(self.sent, now))
-            self._write(self.last_ping())
+    def _new_ping(self, now: float) -> bytes:
+        if len(self._pings) >= MAX_PINGS:
+            return b""
+        self._pings[self.sent] = now
+        return _PING % self.sent
 
     def _update(self, now: float) -> None:
-        if not self._has_responded:
-            return
         pongs = self._pongs
         period_began = now - self._round_trip - QUEUE_SECONDS
-        while pongs and (pongs[0].time < period_began or len(pongs) > MAX_PINGS):
+        while pongs and (pongs[0][0] < period_began or len(pongs) > MAX_PINGS):
             del pongs[0]
         unconfirmed = self.sent - self.confirmed
-        limit = max(MIN_LIMIT, sum([pong.size for pong in pongs]))
-        self.is_congested = unconfirmed > limit
+        is_above_minimum = self._has_responded and unconfirmed > MIN_LIMIT
+        self.is_congested = is_above_minimum and unconfirmed > sum(size for _, size in pongs)

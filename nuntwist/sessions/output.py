@@ -282,15 +282,15 @@ class Output:
                 yield session, output._delay(batch, visible, events_at_once), data
             elif events_at_once or batch.calls:
                 items.clear()
+                output.until_ping -= len(data)
+                if output.until_ping <= 0:
+                    data += output.ping()
                 try:
                     taken = session.send(data)
                 except OSError:
                     taken = 0
                 if taken < len(data):
                     session.write(data[taken:])
-                output.until_ping -= len(data)
-                if output.until_ping <= 0:
-                    output.ping()
             else:
                 output.items = [batch]
                 output.ready = 1
@@ -439,34 +439,40 @@ class Output:
         """Give the session the means of sending pings. It sends none before :meth:`begin_pings`."""
         self.flow = flow
 
-    def begin_pings(self) -> None:
-        """Count the output from now on, because the session begins to watch. The first ping is
-        sent at once, and so measures the line before the first load fills it."""
-        if self.flow is not None and not self.flow.has_begun:
-            self.until_ping = 0
-            self.ping()
+    def begin_pings(self) -> bytes:
+        """Count the output from now on, because the session begins to watch.
 
-    def count_written(self, size: int) -> None:
-        """Count bytes that were just written, and send a ping if one is due. The hot loops of a
-        fan-out do the same without this call."""
-        self.until_ping -= size
-        if self.until_ping <= 0:
-            self.ping()
+        :return: the first ping, which measures the line before the first load fills it; empty if
+            the session has no flow control, or has begun already.
+        """
+        if self.flow is None or self.flow.interval:
+            return b""
+        self.until_ping = 0
+        return self.ping()
 
-    def ping(self) -> None:
-        """Send the ping that is due, because ``until_ping`` is used up."""
+    def with_ping(self, data: bytes) -> bytes:
+        """Count bytes that are about to be written, and return them with a ping if one is due. The
+        hot loops of a fan-out do the same without this call."""
+        self.until_ping -= len(data)
+        return data if self.until_ping > 0 else data + self.ping()
+
+    def ping(self) -> bytes:
+        """Return the ping that is due because ``until_ping`` is used up, or empty bytes."""
         if (flow := self.flow) is None:
             self.until_ping = _NO_PING
-            return
-        self.until_ping = flow.ping(excess=-self.until_ping)
+            return b""
+        frame = flow.ping(excess=-self.until_ping)
+        self.until_ping = flow.interval
         self.congested = flow.is_congested
+        return frame
 
-    def pong(self, payload: bytes) -> bool:
-        """Handle a pong, and return whether it has confirmed any output."""
-        if (flow := self.flow) is None or not flow.pong(payload):
-            return False
+    def pong(self, payload: bytes) -> bytes | None:
+        """Handle a pong; see :meth:`FlowControl.pong`."""
+        if (flow := self.flow) is None:
+            return None
+        frame = flow.pong(payload)
         self.congested = flow.is_congested
-        return True
+        return frame
 
     def drops_message(self, is_visitor: bool) -> bool:
         """Whether a published message must be dropped. Messages cannot be merged, so a congested

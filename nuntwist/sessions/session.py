@@ -161,6 +161,11 @@ class Session:
         self.speaks_json = True
         self.watches.set_scope(ReadScope(notify))
 
+    def begin_flow_control(self) -> None:
+        """Send the first ping of flow control, unless the session has none or it has begun."""
+        if ping := self.output.begin_pings():
+            self.write(ping)
+
     def abort(self, reason: str) -> None:
         """Revoke the session and close its connection at once; unsent output is lost."""
         self.status.revoke()

@@ -350,27 +350,21 @@ def test_a_pong_that_responds_to_no_ping_changes_nothing(payload: bytes) -> None
 
 
 def test_the_unanswered_pings_are_limited_and_the_rest_is_confirmed_later() -> None:
-    frames: list[bytes] = []
-    flow = FlowControl(frames.append, lambda: 0.0, stagger=0)
-    flow.ping(excess=0)
-    flow.pong(frames.pop()[2:])
-    for _ in range(3 * MAX_PINGS):
-        flow.ping(excess=0)
+    flow = FlowControl(lambda: 0.0, stagger=0)
+    flow.pong(flow.ping(excess=0)[2:])
+    frames = [frame for _ in range(3 * MAX_PINGS) if (frame := flow.ping(excess=0))]
     assert (len(frames), flow.sent) == (MAX_PINGS, 3 * MAX_PINGS * PING_BYTES)
-    flow.pong(frames[-1][2:])
-    assert flow.is_congested
-    flow.pong(frames[-1][2:])
-    assert (flow.confirmed, flow.is_congested) == (flow.sent, False)
+    left_out = flow.pong(frames[-1][2:])
+    assert left_out
+    assert flow.pong(left_out[2:]) == b""
+    assert flow.confirmed == flow.sent
 
 
 def test_pongs_that_arrive_together_after_a_stall_do_not_raise_the_limit() -> None:
-    frames: list[bytes] = []
     now = 0.0
-    flow = FlowControl(frames.append, lambda: now, stagger=0)
-    flow.ping(excess=0)
-    flow.pong(frames.pop()[2:])
-    for _ in range(20):
-        flow.ping(excess=0)
+    flow = FlowControl(lambda: now, stagger=0)
+    flow.pong(flow.ping(excess=0)[2:])
+    frames = [flow.ping(excess=0) for _ in range(20)]
     now = 10.0
     for frame in frames:
         flow.pong(frame[2:])
