@@ -63,6 +63,24 @@ test("the first call of a watch reports keys that another watch has loaded as ch
   }
 });
 
+test("a complete batch is shown although the next one begins before the frame", async () => {
+  const page = open();
+  const seen = follow(page, "slow/*");
+  await until(() => seen.calls);
+  const receive = (params) => {
+    sockets[0].onmessage({ data: JSON.stringify({ method: "changes", params }) });
+  };
+  globalThis.requestAnimationFrame = () => {};
+  try {
+    receive({ position: "1-1", changes: [{ key: "slow/a", value: 1, version: "1" }] });
+    receive({ changes: [{ key: "slow/b", value: 2, version: "2" }] });
+    await until(() => seen.calls > 1);
+  } finally {
+    delete globalThis.requestAnimationFrame;
+  }
+  assert.deepEqual(seen.keys, { "slow/a": 1 });
+});
+
 test("fetch sends a visitor's token to a route, but not the database's", async () => {
   const page = open({ database: "site", token: undefined });
   const request = async () => (await page.fetch("/me", { method: "POST", headers: { a: "b" } })).json();
