@@ -27,7 +27,7 @@ In reading order:
 - ``lifecycle``      connects, closes and disconnects sessions, and selects their databases
 - ``subscriptions``  registers watches, turns a log entry into events, and limits watch memory
 - ``delivery``       sends responses and events once the log entries they depend on are visible
-- ``flow_control``   measures by pings how much output is on its way to a client
+- ``flow_control``   finds by pings the slow lines, on which watches must skip states
 - ``slow_readers``   closes the sessions whose clients read too slowly
 - ``topics``         records changes for watchers of the JSON dialect, to be sent later
 - ``query_results``  the results of query functions, and what each has read

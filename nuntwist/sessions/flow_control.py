@@ -12,6 +12,7 @@ bandwidth-delay product in BBR (Cardwell et al., "BBR: Congestion-Based Congesti
 Invariants:
 
 - A congested connection has an unanswered ping, whose pong ends the congestion. No timer is needed.
+  A missing pong proves nothing while the node does not read the connection; callers check that.
 - A client that has never responded is never congested, so only its full socket slows it.
 """
 
@@ -31,10 +32,14 @@ MAX_ROUND_TRIP: Final = 0.7
 queue, which the limit would then keep."""
 LATE_SECONDS: Final = 1.0
 """A congested visitor gets no published messages while a ping has been unanswered this long."""
+EXCESS_SECONDS: Final = 3.0
+"""For this long after a dropped message, congestion alone drops the next one. Otherwise a lasting
+excess would fill the line for another ``LATE_SECONDS`` each time."""
 MAX_PINGS: Final = 256
 """The maximum number of unanswered pings, and of the pongs in one period, that are remembered."""
 PAYLOAD_BYTES: Final = 16
 """The payload of a ping is its byte count in this many decimal digits."""
+_NEVER: Final = float("-inf")
 _PING: Final = b"\x89\x10%016d"
 
 
@@ -48,9 +53,12 @@ class FlowControl:
     :ivar sent: the bytes of output when the last ping was due.
     :ivar confirmed: the bytes of output that the client has received.
     :ivar is_congested: whether more than the flow-control limit is unconfirmed.
+    :ivar has_reserve: whether no ping was due since the congestion began. Until then, a write is
+        still preceded by all its changes, so that one large change delays no fast client's write.
     """
 
     __slots__ = (
+        "_dropped_at",
         "_has_responded",
         "_pings",
         "_pongs",
@@ -58,6 +66,7 @@ class FlowControl:
         "_seconds",
         "_stagger",
         "confirmed",
+        "has_reserve",
         "interval",
         "is_congested",
         "sent",
@@ -67,6 +76,7 @@ class FlowControl:
         self._seconds = seconds
         self._stagger = stagger % PING_BYTES
         self._has_responded = False
+        self._dropped_at = _NEVER
         self._round_trip = MAX_ROUND_TRIP
         # When each unanswered ping was sent, by its byte count, oldest first.
         self._pings: dict[int, float] = {}
@@ -76,12 +86,18 @@ class FlowControl:
         self.sent = 0
         self.confirmed = 0
         self.is_congested = False
+        self.has_reserve = True
 
-    @property
-    def is_late(self) -> bool:
-        """Whether a ping has been unanswered for ``LATE_SECONDS``."""
-        oldest = next(iter(self._pings.values()), None)
-        return oldest is not None and self._seconds() >= oldest + LATE_SECONDS
+    def drop_message(self) -> bool:
+        """Decide whether a published message for a visitor is dropped."""
+        if not self.is_congested:
+            return False
+        now = self._seconds()
+        oldest_ping = next(iter(self._pings.values()))
+        if now < oldest_ping + LATE_SECONDS and now >= self._dropped_at + EXCESS_SECONDS:
+            return False
+        self._dropped_at = now
+        return True
 
     def ping(self, excess: int) -> bytes:
         """Return the first ping, or the one that is due after ``interval`` bytes.
@@ -92,6 +108,7 @@ class FlowControl:
         self.sent += self.interval + excess
         self.interval = PING_BYTES - self._stagger
         self._stagger = 0
+        self.has_reserve = not self.is_congested
         now = self._seconds()
         self._update(now)
         return self._new_ping(now)

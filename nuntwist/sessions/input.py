@@ -186,6 +186,11 @@ class Input:
         for the node."""
         return self.waiting or bool(self.backlog)
 
+    def is_unread_since(self, time: float) -> bool:
+        """Whether reading is paused, and the last requests were read before a monotonic time."""
+        is_paused = bool(self.backlog or self.reasons & _STOPS_READING)
+        return is_paused and self.arrived_at is not None and self.arrived_at < time
+
     def note_arrival(self, now: float) -> None:
         """Record that requests were read. Call this before they run or are queued."""
         if not self.backlog:

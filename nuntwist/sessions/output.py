@@ -397,9 +397,15 @@ class Output:
         return bool(self.paused or self.held or self.ready)
 
     @property
+    def is_full(self) -> bool:
+        """Whether the client reads so slowly that output piles up in this node."""
+        return self.paused or self.unsent > BEHIND
+
+    @property
     def is_slow(self) -> bool:
         """Whether the client reads too slowly for its watches, so that they must skip states."""
-        return self.paused or self.congested or self.unsent > BEHIND
+        # Direct output is never full, which saves a call for each watcher of a fan-out.
+        return self.congested or (not self.direct and self.is_full)
 
     def set_paused(self, paused: bool) -> None:
         """Record that the buffer of the transport has become full, or empty again."""
@@ -473,10 +479,3 @@ class Output:
         frame = flow.pong(payload)
         self.congested = flow.is_congested
         return frame
-
-    def drops_message(self, is_visitor: bool) -> bool:
-        """Whether a published message must be dropped. Messages cannot be merged, so a congested
-        connection still takes a burst, and a back end takes them until its transport is full."""
-        if self.paused or self.unsent > BEHIND:
-            return True
-        return is_visitor and self.congested and self.flow is not None and self.flow.is_late

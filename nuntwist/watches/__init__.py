@@ -9,7 +9,8 @@ key may be merged into one. (Classic watchers get one event per write, from
 - A *topic* is a key, pattern or live query with its watchers (:mod:`nuntwist.sessions.topics`).
 - A *window* is the current result of a live query, or of a query function.
 - A *pass* sends the recorded changes of one topic to its watchers.
-- A session is *behind* if passes skip it, and it is brought up to date separately.
+- A session is *behind* if passes skip it, and it is brought up to date separately. On a slow line
+  (:mod:`nuntwist.sessions.flow_control`), that waits until earlier output has arrived.
 - An *index* is an in-memory list of keys, sorted by name or by a field of their values.
 
 In reading order:

@@ -34,7 +34,7 @@ from nuntwist.database.queries.window import UNKNOWN
 from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
-from nuntwist.sessions.subscriptions import Subscriptions
+from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
 from nuntwist.sessions.topics import KeyTopic
 from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.watches.notifications import Notifications
@@ -55,9 +55,9 @@ MAX_KEYS: Final = 25_000
 closed, and its client can reconnect and resume its watches."""
 MAX_WAITING_KEYS: Final = MAX_KEYS // 2
 """A catch-up with more keys waits for no pong, so that only a full socket gets a session closed."""
-MAX_REPEATED_BYTES: Final = 1 << 10
-"""A congested writer that is still waiting for a position gets its own changes ahead of their
-responses only if they are this short. Longer ones would fill its line with outdated values."""
+MAX_OWN_BYTES: Final = 8 << 10
+"""A congested writer gets no more of its own changes ahead of their responses once it was sent this
+many bytes of them in one catch-up. They would fill its line with outdated values."""
 MAX_STEP: Final = 4
 """The longest time that one step may spend refreshing live queries, as a multiple of
 ``Limits.turn_seconds``. Steps are lengthened when the results change faster than shorter steps can
@@ -89,6 +89,7 @@ class _Behind:
     :ivar is_slow: whether the client has read too slowly since the session fell behind.
     :ivar may_wait: whether the catch-up may still wait for pongs.
     :ivar awaited: the bytes of output when it began to wait for pongs; None if it has not.
+    :ivar own_bytes: the size of the session's own changes that were sent ahead of the others.
     :ivar has_sent: whether a chunk was sent without a log position. The client applies it only when
         a position follows.
     :ivar setbacks: how many steps had to refresh a live query again, and then reached their time or
@@ -110,6 +111,7 @@ class _Behind:
     is_slow: bool = False
     may_wait: bool = True
     awaited: int | None = None
+    own_bytes: int = 0
     has_sent: bool = False
     setbacks: int = 0
     starved_at: float = 0.0
@@ -212,6 +214,8 @@ class CatchUp:
         if is_new:
             self._later(session, behind)
         behind.is_slow |= session.output.is_slow
+        if behind.awaited is not None and not self._notifications.reads_pongs(session):
+            self._stop_waiting(session, behind)
         if topic is not None:
             self._collect_keys(session, behind, [topic])
 
@@ -222,10 +226,27 @@ class CatchUp:
         if (behind := self.sessions.get(session)) is not None and behind.is_for(session):
             self._collect_all_keys(session, behind)
 
-    def has_collected(self, session: Session) -> bool:
-        """Whether changes of keys or live queries are queued for a session."""
+    def has_unsent_rest(self, session: Session) -> bool:
+        """Whether changes are queued for a session that :meth:`discard_unwatched` cannot remove,
+        because its catch-up has begun."""
         behind = self.sessions.get(session)
-        return behind is not None and bool(behind.keys or behind.windows)
+        return behind is not None and not behind.may_wait and bool(behind.keys or behind.windows)
+
+    def discard_unwatched(self, session: Session, pattern: bytes) -> None:
+        """Remove the queued keys that only a watch which has just ended has matched."""
+        behind = self.sessions.get(session)
+        # Before the first step, no queued key belongs to a live query.
+        if behind is None or not behind.may_wait:
+            return
+        if pattern.endswith(b"*"):
+            matched = [key for key in behind.keys if key.startswith(pattern[:-1])]
+        else:
+            matched = [pattern] if pattern in behind.keys else []
+        for key in matched:
+            watchers = watchers_of(behind.database, key)
+            if not any(session in by_scope.get(behind.scope, ()) for by_scope in watchers):
+                del behind.keys[key]
+                self._release(session, behind, _EACH + len(key))
 
     def must_wait(self, session: Session, written: list[bytes], may_work: bool) -> bool:
         """Whether the response to a write must wait until its session has caught up. A slow reader
@@ -239,6 +260,9 @@ class CatchUp:
         behind = self.sessions.get(session)
         if behind is None or not behind.is_for(session):
             return False
+        flow = session.output.flow
+        if behind.may_wait and flow is not None and flow.is_congested and flow.has_reserve:
+            behind.is_slow = session.output.is_full
         if not behind.is_slow:
             self._stop_waiting(session, behind)
             return not (may_work and session.output.direct and self._step(session, behind))
@@ -247,9 +271,10 @@ class CatchUp:
 
     def _send_own_changes(self, session: Session, behind: _Behind, written: list[bytes]) -> None:
         """Send a slow reader the keys that it has written, without a position."""
+        if behind.own_bytes >= MAX_OWN_BYTES and session.output.congested:
+            return
         entries = [behind.entry(key) for key in written if key in behind.keys]
-        if behind.has_sent and session.output.congested:
-            entries = [entry for entry in entries if len(entry) <= MAX_REPEATED_BYTES]
+        behind.own_bytes += sum(map(len, entries))
         # Even an empty message tells the client that its watches lack the write, so that a page
         # does not remove its own new row until the live query has it.
         may_lack_write = not written or bool(session.watches.windows)
@@ -389,6 +414,8 @@ class CatchUp:
         """Whether a catch-up must wait, because earlier output is still on its way."""
         flow = session.output.flow
         if flow is None or not (flow.is_congested and behind.may_wait):
+            return False
+        if not self._notifications.reads_pongs(session):
             return False
         if behind.awaited is None:
             behind.awaited = flow.sent

@@ -18,6 +18,7 @@ from nuntwist.protocol.calls.requests import Published
 from nuntwist.protocol.calls.results import RightsChanged
 from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.sessions.delivery import Delivery
+from nuntwist.sessions.flow_control import QUEUE_SECONDS
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
 from nuntwist.sessions.topics import LiveTopic
@@ -118,10 +119,23 @@ class Notifications:
             if suspended := self._subscriptions.suspended:
                 others = [session for session in others if session not in suspended]
             is_visitor = isinstance(scope.policy, VisitorPolicy)
-            ready = [c for c in others if not c.output.drops_message(is_visitor)]
+            ready = [c for c in others if not (c.output.is_slow and self._drops(c, is_visitor))]
             if len(ready) < len(others):
                 self._drop_for_slow_readers(len(others) - len(ready))
             self.write(ready, scope.notify(b"message", b"", fields))
+
+    def _drops(self, session: Session, is_visitor: bool) -> bool:
+        """Whether a slow reader loses a message. Messages cannot be merged, so a congested visitor
+        still gets a burst, and a back end gets all until its transport is full."""
+        flow = session.output.flow
+        if session.output.is_full or flow is None:
+            return True
+        return is_visitor and self.reads_pongs(session) and flow.drop_message()
+
+    def reads_pongs(self, session: Session) -> bool:
+        """Whether a missing pong says anything about the line. It does not if the node has stopped
+        reading the connection for a while, as behind a long call."""
+        return not session.input.is_unread_since(self._scheduler.seconds() - QUEUE_SECONDS)
 
     def _within_allowance(self, groups: list[_Group], size: int) -> list[_Group]:
         """Count a message's deliveries against the limit per reactor iteration (``TURN_MESSAGES``),

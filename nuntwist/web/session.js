@@ -243,8 +243,8 @@ export class Session {
     const { state, requests, presence } = this;
     if (message.method === "message") return this.#watches.hear(message.params);
     if (message.method === "changes") {
-      // Watches are not called during a batch. On a slow line one batch may follow another at once,
-      // so show the last complete one now.
+      // No promise settles during a batch. On a slow line one batch may follow another at once, so
+      // finish the last complete one now.
       if (!message.params.position && !state.isPartial) this.#watches.notifyIfDue();
       state.change(message.params);
       // A heartbeat has only a position.

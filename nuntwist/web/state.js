@@ -344,7 +344,7 @@ export class State {
         this.cache?.remove(sources[0]);
         this.#events.onRefusal(names[0], error);
       }
-      this.isPartial = false;
+      this.isPartial = this.#held.length > 0;
     }
     this.#arriving.delete(state);
     if (this.isCurrent && this.#position) this.cache?.commit(this.#position);

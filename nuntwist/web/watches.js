@@ -294,9 +294,10 @@ export class Watches {
     if (this.#hasFrame) this.notify();
   }
 
-  /** Call the watches whose keys have changed, unless a batch of changes is still arriving.
+  /** Call the watches whose keys have changed, unless a watch is in the middle of loading. An
+   * unfinished batch of changes is not applied yet, so they show the last complete position.
    * @param {boolean} [isTyping] Set during an `input` event. Only the watches of newly written keys
-   *   are then called, and they are called even during a batch, because a keystroke that is not
+   *   are then called, and they are called even during a load, because a keystroke that is not
    *   shown would be overwritten by the next one. */
   notify(isTyping) {
     if (isTyping && this.#isTelling) return;
@@ -307,7 +308,8 @@ export class Watches {
     }
     const watches = [...this.#watches].filter(({ show }) => show);
     // After a reconnect all watches resume together, so that a transaction appears atomically.
-    if (!isTyping && ((state.isPartial && watches.length) || state.isResuming)) return;
+    const isPartial = state.isPartial && watches.length > 0;
+    if (!isTyping && ((isPartial && !state.isCurrent) || state.isResuming)) return;
     for (const [key, hasChanged] of this.#pending.takeChanged()) {
       for (const watch of watches) watch.isTouched ||= matches(watch.pattern, key);
       if (hasChanged) this.markKey(key);
@@ -325,7 +327,8 @@ export class Watches {
       safely(() => watch.show?.(changed));
       this.#isTelling = false;
     }
-    if (!isTyping) this.#onNotified();
+    // The changes of an acknowledged write may be in the unfinished batch, so it stays pending.
+    if (!isTyping && !isPartial) this.#onNotified();
   }
 
   /** Call `onError` of the watches that the node has refused, unless the same kind of error was

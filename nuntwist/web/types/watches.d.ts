@@ -61,9 +61,10 @@ export declare class Watches {
     notifySoon(): void;
     /** Call the watches now, if they wait for the next frame. */
     notifyIfDue(): void;
-    /** Call the watches whose keys have changed, unless a batch of changes is still arriving.
+    /** Call the watches whose keys have changed, unless a watch is in the middle of loading. An
+     * unfinished batch of changes is not applied yet, so they show the last complete position.
      * @param {boolean} [isTyping] Set during an `input` event. Only the watches of newly written keys
-     *   are then called, and they are called even during a batch, because a keystroke that is not
+     *   are then called, and they are called even during a load, because a keystroke that is not
      *   shown would be overwritten by the next one. */
     notify(isTyping?: boolean): void;
     /** Call `onError` of the watches that the node has refused, unless the same kind of error was

@@ -63,22 +63,43 @@ test("the first call of a watch reports keys that another watch has loaded as ch
   }
 });
 
-test("a complete batch is shown although the next one begins before the frame", async () => {
+/** Give the page a message in place of its node, and send none of its further requests. */
+const receive = (message) => {
+  sockets[0].send = () => {};
+  sockets[0].onmessage({ data: JSON.stringify(message) });
+};
+const changed = (value, position) => {
+  const changes = [{ key: "slow/a", value, version: `${value}` }];
+  return { method: "changes", params: { position, changes } };
+};
+
+test("a write is shown during a batch, and settles although the next batch follows at once", async () => {
   const page = open();
   const seen = follow(page, "slow/*");
   await until(() => seen.calls);
-  const receive = (params) => {
-    sockets[0].onmessage({ data: JSON.stringify({ method: "changes", params }) });
-  };
+  receive(changed(1));
+  const ids = [];
+  sockets[0].send = (text) => ids.push(JSON.parse(text).id);
+  let isSettled = false;
+  page.set("slow/b", 2).then(() => (isSettled = true));
+  page.watch("slow/refused", () => {}, () => {});
+  await until(() => ids.length === 2);
+  const [write, watch] = typeof ids[0] === "number" ? ids : ids.reverse();
+  receive({ id: write, result: { version: "1" } });
+  receive({ id: watch, error: { message: "no", data: { kind: "forbidden" } } });
+  await until(() => seen.keys["slow/b"]);
+  await new Promise(setImmediate);
+  assert.deepEqual([seen.keys, isSettled], [{ "slow/b": 2 }, false]);
+
   globalThis.requestAnimationFrame = () => {};
   try {
-    receive({ position: "1-1", changes: [{ key: "slow/a", value: 1, version: "1" }] });
-    receive({ changes: [{ key: "slow/b", value: 2, version: "2" }] });
-    await until(() => seen.calls > 1);
+    receive(changed(3, "1-1"));
+    receive(changed(4));
+    await until(() => isSettled);
   } finally {
     delete globalThis.requestAnimationFrame;
   }
-  assert.deepEqual(seen.keys, { "slow/a": 1 });
+  assert.equal(seen.keys["slow/a"], 3);
 });
 
 test("fetch sends a visitor's token to a route, but not the database's", async () => {

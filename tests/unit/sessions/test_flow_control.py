@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from nuntwist.sessions.flow_control import MAX_PINGS, MIN_LIMIT, PING_BYTES, FlowControl
+from nuntwist.sessions.input import Reason
 from nuntwist.testing import client_frame, split_frames
 from nuntwist.watches import catch_up
 from tests.support.memory_nodes.line import PING, PONG, LinePage
@@ -28,6 +29,12 @@ write = "anyone"
 publish = "anyone"
 rate = "1000/second"
 max_bytes = 200000
+
+[keys."members/{user}"]
+read = "{user}"
+
+[keys."room/{id}"]
+list = "exists members/{me}"
 
 [functions.canvas]
 call = "anyone"
@@ -97,6 +104,13 @@ class Board:
         self.run(0.5, self.change)
         assert self.counters.congestion_waits == 1
 
+    def use_up_reserve(self) -> None:
+        """Have the congested page write, for which it is sent all changes one more time."""
+        self.change(size=20_000)
+        self.page.request("set", key="board/other", value=1)
+        self.clock.advance(0.1)
+        self.change()
+
 
 def bound(size: int) -> float:
     """Return the promised age on the slow line, for changed values of that many bytes."""
@@ -138,14 +152,15 @@ def test_the_changes_behind_a_long_first_load_are_merged() -> None:
     assert board.run(5.0, board.change) < bound(10_000)
 
 
-def test_a_page_that_drags_a_large_value_does_not_fill_its_own_line() -> None:
+@pytest.mark.parametrize(("size", "per_second"), [(900, 60), (10_000, 20), (50_000, 20)])
+def test_a_page_that_drags_a_value_does_not_fill_its_own_line(size: int, per_second: int) -> None:
     board = Board(SLOW)
-    board.change()
+    board.change(size)
 
     def drag() -> None:
         board.page.request("merge", key="board/0", value={"at": board.clock.seconds()})
 
-    assert board.run(8.0, drag) < bound(10_000)
+    assert board.run(15.0, drag, per_second) < bound(size)
 
 
 @pytest.mark.parametrize("rate", [SLOW * 8, FAST])
@@ -165,18 +180,23 @@ def test_a_stall_is_not_replayed(rate: float, was_busy: bool) -> None:
 # -- published messages --------------------------------------------------------------------------
 
 
-def test_a_lasting_excess_of_messages_is_dropped_and_starves_no_watch() -> None:
+@pytest.mark.parametrize("size", [700, 3_000])
+def test_a_lasting_excess_of_messages_is_dropped_and_starves_no_watch(size: int) -> None:
     board = Board(SLOW)
 
     def act() -> None:
-        board.publish(600)
+        board.publish(size)
         board.change(size=0)
 
-    board.change(size=0)
-    board.run(15.0, act, per_second=60)
-    assert board.run(5.0, act, per_second=60) < 3.0
-    board.run(5.0, lambda: board.publish(2_000), per_second=60)
-    assert board.counters.messages_dropped > 100
+    board.run(12.0, act, per_second=60)
+    assert board.run(8.0, act, per_second=60) < bound(0)
+    assert (board.counters.messages_dropped > 0) == (size * 60 > SLOW)
+    board.clock.advance(5.0)
+    board.page.heard.clear()
+    for _ in range(100):
+        board.publish()
+    board.clock.advance(3.0)
+    assert len(board.page.heard) == 100
 
 
 def test_a_distant_client_gets_a_whole_burst_of_messages() -> None:
@@ -261,6 +281,7 @@ def test_many_waiting_keys_are_sent_before_they_would_close_the_session(
 def test_no_request_waits_for_a_pong(watch: str, method: str, params: dict[str, Any]) -> None:
     board = Board(FAST, watch=watch)
     board.congest()
+    board.use_up_reserve()
     requests = [board.page.request(method, **params) for _ in range(3)]
     board.clock.advance(0.1)
     assert list(board.page.responses)[-3:] == requests
@@ -272,6 +293,7 @@ def test_a_congested_writer_learns_before_the_response_that_its_watches_lack_the
 ) -> None:
     board = Board(FAST, watch=watch)
     board.congest()
+    board.use_up_reserve()
     board.page.arrivals.clear()
     board.page.request("set", key="board/0", value="x" * 5_000)
     board.clock.advance(0.1)
@@ -279,6 +301,44 @@ def test_a_congested_writer_learns_before_the_response_that_its_watches_lack_the
     assert "result" in response
     assert "position" not in notification["params"]
     assert [change["key"] for change in notification["params"]["changes"]] == keys
+
+
+@pytest.mark.parametrize("watch", WATCHES)
+def test_a_write_after_one_large_change_is_preceded_by_its_position(watch: str) -> None:
+    board = Board(FAST, watch=watch)
+    board.page.answered_pings = "none"
+    board.change(100_000)
+    board.clock.advance(0.1)
+    board.page.arrivals.clear()
+    board.page.request("set", key="board/0", value=board.value(0))
+    board.clock.advance(0.1)
+    assert "result" in board.page.arrivals[-1]
+    assert board.age < 0.15
+
+
+def test_a_page_stays_current_while_the_node_does_not_read_its_pongs() -> None:
+    board = Board(FAST, round_trip=0.05)
+    board.page.connection.protocol.session.input.block(Reason.CALL)
+    board.page.request("get", key="board/0")
+    board.run(0.1, board.change)
+    assert board.run(5.0, lambda: (board.change(), board.publish())) < 0.5
+    assert board.counters.messages_dropped == 0
+
+
+def test_a_congested_visitor_leaves_a_room_and_keeps_its_other_watches() -> None:
+    board = Board(FAST, watch="key")
+    board.site.set({"members/signed:ann": True})
+    board.page.request("watch", patterns=["room/*", "room/kept"])
+    board.clock.advance(0.1)
+    board.congest()
+    board.site.set({"room/left": 1, "room/kept": 1})
+    board.page.request("unwatch", patterns=["room/*"])
+    board.clock.advance(0.1)
+    board.page.answered_pings = "all"
+    board.page.connection.protocol.ping()
+    board.clock.advance(0.1)
+    assert sorted(board.page.shown) == ["board/0", "room/kept"]
+    assert "ended" not in [message.get("method") for message in board.page.arrivals]
 
 
 def test_the_pong_to_a_heartbeat_ends_a_congestion() -> None:
