@@ -165,8 +165,9 @@ def test_a_missing_snapshot_object_fails_the_start_of_a_node_without_local_data(
         node.start()
     assert (
         f"s3://{BUCKET}/{key} is damaged at byte 0: the manifest names it, but there is no such"
-        " object; nothing was changed: restore an earlier version of the object, or read from a"
-        " good copy with NUN_S3_READ_PREFIX." in node.log
+        " object; nothing was changed. Start a member whose replica set has a primary with a new"
+        " NUN_S3_PREFIX. On any other node, restore an earlier version of the object, or read from"
+        " a good copy with NUN_S3_READ_PREFIX." in node.log
     )
     assert "Traceback" not in node.log
 
