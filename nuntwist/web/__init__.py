@@ -7,7 +7,7 @@ This package has no Python code. :mod:`nuntwist.net.http.nuntwist_js` serves the
 ``pending.js`` (optimistic writes) and ``watches.js``. ``users.js`` remembers the last user, and
 ``cache.js`` stores the state for ``persist``. The console starts in ``console/app.js``.
 ``uploads.js`` sends files, ``health.js`` detects a lost node, and ``host.js`` checks the runtime.
-``tokens.js`` calls the application's ``getToken``.
+``tokens.js`` calls the application's ``getToken``, and ``events.js`` its listeners.
 ``storage.js`` has the outbox's access to IndexedDB and ``localStorage``.
 ``accounts.js`` is a separate module that connects with the tokens of the accounts server.
 ``bindings/`` has the hooks for React, the collection for TanStack DB and the provider for Yjs.

@@ -4,7 +4,8 @@
 //
 // A node serves this file and its imports concatenated, so their top-level names must be unique.
 
-import { failure, invalid, NuntwistError, safely } from "./errors.js";
+import { failure, invalid, NuntwistError } from "./errors.js";
+import { Events } from "./events.js";
 import { checkHost } from "./host.js";
 import { moduleUrl } from "./module_url.js";
 import { hasStorage } from "./outbox.js";
@@ -46,6 +47,10 @@ export { NuntwistError, REMOVE };
  * @typedef {"unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused" |
  *   "unavailable"} Problem
  */
+/** The events of a database, each with the type of its listeners.
+ * @typedef {{status: Database["onstatus"], problem: Database["onproblem"],
+ *   user: Database["onuser"], pending: Database["onpending"], error: Database["onerror"],
+ *   changes: Database["onchanges"]}} Listeners */
 /** A store of strings, such as React Native's AsyncStorage. Both methods may return a promise.
  * @typedef {object} ItemStorage
  * @property {(name: string) => string | null | undefined | Promise<string | null | undefined>} getItem
@@ -170,6 +175,7 @@ export class Database {
   #canStore;
   #users;
   #session;
+  #events = new Events(this);
   #uploads = new Uploads();
   /** @type {Map<string, string>} */
   #concerns = new Map();
@@ -214,6 +220,15 @@ export class Database {
     // Call `onuser` in a microtask, because the application can set it only after `connect` has
     // returned.
     queueMicrotask(() => connection.ended || this.#setUser(this.user, this.roles));
+  }
+
+  /** Add a listener for an event. The listeners of `"status"` are called like `onstatus`, and
+   * before it; the same holds for the other events. Returns a function that removes the listener.
+   * @template {keyof Listeners} Name
+   * @param {Name} event @param {Listeners[Name]} callback @returns {() => void} */
+  on(event, callback) {
+    checked({ event, callback }, arguments[2], "");
+    return this.#events.add(event, callback);
   }
 
   /** Switch to the user of a token. The current session ends at once, with its ephemeral keys.
@@ -638,7 +653,7 @@ export class Database {
 
   /** @param {NuntwistError} error @param {Write} write */
   #report(error, { method, params }) {
-    safely(() => this.onerror(error, { method, params }));
+    this.#events.emit("error", error, { method, params });
   }
 
   /** @param {any} reason */
@@ -664,7 +679,7 @@ export class Database {
       this.#willShow = false;
       const { pending } = this;
       this.#watches.notify();
-      if (pending !== before) safely(() => this.onpending(pending));
+      if (pending !== before) this.#events.emit("pending", pending);
     });
   }
 
@@ -713,7 +728,7 @@ export class Database {
       },
       onCall: (call) => this.#uploads.onCall(call),
       onPending: () => this.#showPending(this.#session.pending.size),
-      onChanges: (changes) => safely(() => this.onchanges(changes)),
+      onChanges: (changes) => this.#events.emit("changes", changes),
       onError: (error, call) => this.#report(error, call),
       onStorageFailure: (reason) => this.#loseStorage(reason),
     });
@@ -754,7 +769,7 @@ export class Database {
   #setUser(user, roles) {
     this.user = user;
     this.roles = roles;
-    safely(() => this.onuser(user));
+    this.#events.emit("user", user);
   }
 
   /** @param {Status} status @param {Problem} [problem] */
@@ -763,8 +778,8 @@ export class Database {
     const isNewProblem = problem !== this.problem;
     this.status = status;
     this.problem = problem;
-    if (isNewStatus) safely(() => this.onstatus(status));
+    if (isNewStatus) this.#events.emit("status", status);
     // `onstatus` may have closed the database, which clears the problem.
-    if (isNewProblem) safely(() => this.onproblem(this.problem));
+    if (isNewProblem) this.#events.emit("problem", this.problem);
   }
 }

@@ -1,11 +1,11 @@
 // Hooks for React. types/react.d.ts documents them, and docs/guide/react.md shows their use.
 
 import { useEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
-import { follow, keepSubscribed, watchFileUrl } from "./watching.js";
+import { keepSubscribed, watchFileUrl } from "./watching.js";
 import { invalid, isAboutRights } from "../errors.js";
 import { checked, copyOf } from "../values.js";
 
-/** @import { Callback, Subscribe } from "./watching.js" */
+/** @import { Subscribe } from "./watching.js" */
 /** @import { Database, PagedList } from "../types/nuntwist.js" */
 /** @typedef {import("../types/react.js").Watched<unknown>} Watched */
 /**
@@ -298,18 +298,18 @@ function useResult(db, start, texts, keepPreviousData) {
   );
 }
 
-/** @param {Database | null | undefined} db @param {Callback} callback */
-function useSubscribe(db, callback) {
+/** @param {Database | null | undefined} db @param {"status" | "problem" | "user"} event */
+function useSubscribe(db, event) {
   return useMemo(
-    () => (/** @type {() => void} */ notify) => (db ? follow(db, callback, notify) : () => {}),
-    [db, callback],
+    () => (/** @type {() => void} */ notify) => (db ? db.on(event, notify) : () => {}),
+    [db, event],
   );
 }
 
 /** @param {Database | null | undefined} db */
 export function useStatus(db) {
   return useSyncExternalStore(
-    useSubscribe(db, "onstatus"),
+    useSubscribe(db, "status"),
     () => db?.status ?? "connecting",
     () => "connecting",
   );
@@ -318,7 +318,7 @@ export function useStatus(db) {
 /** @param {Database | null | undefined} db */
 export function useProblem(db) {
   return useSyncExternalStore(
-    useSubscribe(db, "onproblem"),
+    useSubscribe(db, "problem"),
     () => db?.problem,
     () => undefined,
   );
@@ -329,7 +329,7 @@ const NO_ROLES = [];
 
 /** @param {Database | null | undefined} db */
 export function useUser(db) {
-  const subscribe = useSubscribe(db, "onuser");
+  const subscribe = useSubscribe(db, "user");
   const user = useSyncExternalStore(
     subscribe,
     () => db?.user,

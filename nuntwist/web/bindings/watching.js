@@ -1,52 +1,10 @@
 // What the bindings for React, TanStack DB and Yjs share: a watch that recovers from a refusal.
 
 /** @import { Database, NuntwistError, Tell } from "../types/nuntwist.js" */
-/** @typedef {"onstatus" | "onproblem" | "onuser" | "onpending" | "onerror"} Callback */
 
 /** Begins a watch, and returns a function that ends it.
  * @typedef {(db: Database, tell: Tell<any>,
  *   onError: (error: NuntwistError, isSubscribed?: boolean) => void) => () => void} Subscribe */
-
-/**
- * The listeners added by `follow`, by callback name and database.
- * @type {Record<Callback, WeakMap<Database, Set<Function>>>}
- */
-const followers = {
-  onstatus: new WeakMap(),
-  onproblem: new WeakMap(),
-  onuser: new WeakMap(),
-  onpending: new WeakMap(),
-  onerror: new WeakMap(),
-};
-
-/**
- * Call a function whenever the database calls one of its callbacks. The application's own callback
- * is still called, whether it is set before or afterwards.
- * @param {Database} db @param {Callback} callback @param {(...news: any[]) => void} notify
- * @returns {() => void} a function that stops following
- */
-export function follow(db, callback, notify) {
-  const listeners = followers[callback].get(db) ?? new Set();
-  if (!followers[callback].has(db)) {
-    followers[callback].set(db, listeners);
-    /** @param {Function | undefined} own */
-    const wrap =
-      (own) =>
-      (/** @type {unknown[]} */ ...news) => {
-        for (const listener of [...listeners]) if (listeners.has(listener)) listener(...news);
-        own?.(...news);
-      };
-    let wrapped = wrap(db[callback]);
-    Object.defineProperty(db, callback, {
-      get: () => wrapped,
-      set: (own) => {
-        wrapped = wrap(own);
-      },
-    });
-  }
-  listeners.add(notify);
-  return () => void listeners.delete(notify);
-}
 
 /**
  * Call `db.watch` through `keepSubscribed`.
@@ -66,8 +24,11 @@ export const keepWatching = (db, pattern, options, to) =>
  * @returns {{end: () => void, retry: () => void}} `retry` begins again after any error.
  */
 export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
-  let { id, pending } = db;
+  let { id } = db;
   let stop = () => {};
+  /** Removes the listener for pending writes. A watch that has a result needs none, so that a write
+   * does not visit every hook of the page. @type {(() => void) | undefined} */
+  let stopTrackingWrites;
   /** Why the watch is refused. @type {NuntwistError | undefined} */
   let refusal;
   /** Whether `refusal` is from a run of a query function, which the node repeats by itself. */
@@ -84,6 +45,7 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
     hasResult = false;
     mayHaveRights = false;
     if (isEnded) return;
+    trackWrites();
     try {
       stop = subscribe(db, show, refuse);
     } catch (/** @type {any} */ error) {
@@ -99,6 +61,8 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
     // Clear an earlier error, because a result can arrive without `begin`: the client itself
     // retries a refused watch after a login.
     refusal = undefined;
+    stopTrackingWrites?.();
+    stopTrackingWrites = undefined;
     tell(state, changed, prefixes, metadata);
   }
 
@@ -110,6 +74,7 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
     // checked the watch before it applied a write that grants access.
     if (mayHaveRights && !hasResult && error.kind === "forbidden") return begin();
     refusal = error;
+    if (!isEnded) trackWrites();
     onError(error);
   }
 
@@ -118,24 +83,27 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
     if (refusal?.kind === "forbidden" && !recoversAlone) begin();
   }
 
-  const unfollows = [
-    follow(db, "onuser", () => {
-      if (db.id === id) return refusal && reconsider();
-      id = db.id;
-      onOtherUser?.();
-      begin();
-    }),
-    follow(db, "onpending", () => {
+  function trackWrites() {
+    let { pending } = db;
+    stopTrackingWrites ??= db.on("pending", () => {
       const hasWriteFinished = db.pending < pending;
       pending = db.pending;
       if (hasWriteFinished) reconsider();
-    }),
-  ];
+    });
+  }
+
+  const stopTrackingUser = db.on("user", () => {
+    if (db.id === id) return refusal && reconsider();
+    id = db.id;
+    onOtherUser?.();
+    begin();
+  });
   begin();
   return {
     end() {
       isEnded = true;
-      for (const unfollow of unfollows) unfollow();
+      stopTrackingUser();
+      stopTrackingWrites?.();
       stop();
     },
     retry: () => refusal && begin(),
@@ -207,10 +175,10 @@ export function watchFileUrl(db, key, show, onError) {
   });
   const timer = setInterval(renew, RENEW_URL_MS);
   // The timer does not run while the device sleeps, and the client may now be on another node.
-  const unfollow = follow(db, "onstatus", () => db.status === "online" && renew());
+  const stopTrackingStatus = db.on("status", () => db.status === "online" && renew());
   return () => {
     stop();
-    unfollow();
+    stopTrackingStatus();
     clearInterval(timer);
     request.abort();
   };

@@ -2,7 +2,7 @@
 
 import { Awareness } from "y-protocols/awareness";
 import * as Y from "yjs";
-import { follow, keepWatching } from "./watching.js";
+import { keepWatching } from "./watching.js";
 import { shareAwareness } from "./yjs-awareness.js";
 import { ConfirmedUpdates } from "./yjs-losses.js";
 import { decode, documentOf, isApplied, join, parseName, planFold, split } from "./yjs-updates.js";
@@ -137,12 +137,12 @@ export class NuntwistProvider {
       () => doc.off("update", onUpdate),
       () => doc.off("destroy", destroy),
       () => LIFECYCLE.forEach((type) => globalThis.removeEventListener?.(type, flush, true)),
-      follow(db, "onstatus", () => this.#refresh()),
-      follow(db, "onuser", () => this.#checkUser()),
-      follow(db, "onpending", () => {
+      db.on("status", () => this.#refresh()),
+      db.on("user", () => this.#checkUser()),
+      db.on("pending", () => {
         this.#hadBacklog ||= db.status !== "online";
       }),
-      follow(db, "onerror", (error, write) => this.#recover(error, write)),
+      db.on("error", (error, write) => this.#recover(error, write)),
     ];
     this.once("synced", () => this.#checkBacklog());
     if (this.#settings.connect) this.connect();

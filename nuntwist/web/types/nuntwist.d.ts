@@ -40,6 +40,14 @@ export type Write = {
 };
 export type Status = "connecting" | "online" | "offline" | "refused" | "closed";
 export type Problem = "unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused" | "unavailable";
+export type Listeners = {
+    status: Database["onstatus"];
+    problem: Database["onproblem"];
+    user: Database["onuser"];
+    pending: Database["onpending"];
+    error: Database["onerror"];
+    changes: Database["onchanges"];
+};
 export type ItemStorage = {
     getItem: (name: string) => string | null | undefined | Promise<string | null | undefined>;
     setItem: (name: string, text: string) => unknown;
@@ -151,6 +159,11 @@ export declare class Database {
     }[]) => void;
     /** @param {Settings} settings */
     constructor(settings: Settings);
+    /** Add a listener for an event. The listeners of `"status"` are called like `onstatus`, and
+     * before it; the same holds for the other events. Returns a function that removes the listener.
+     * @template {keyof Listeners} Name
+     * @param {Name} event @param {Listeners[Name]} callback @returns {() => void} */
+    on<Name extends keyof Listeners>(event: Name, callback: Listeners[Name]): () => void;
     /** Switch to the user of a token. The current session ends at once, with its ephemeral keys.
      * Its pending writes fail, but those in the outbox are sent when their user logs in again. Each
      * watch is called with an empty result, and restarts. Returns the new `ready`.

@@ -976,3 +976,32 @@ test("a single bound selects only its own type among pending writes", async () =
   await Promise.all([db.set("due/none", {}), db.set("due/soon", { due: 1 })]);
   assert.deepEqual(shown, [[], ["due/soon"]]);
 });
+
+test("each listener of an event is called until it is removed, beside the property", async () => {
+  const page = open();
+  const calls = [];
+  const record = (status) => calls.push(status);
+  const stop = page.on("status", record);
+  page.on("status", record);
+  page.onstatus = (status) => calls.push(`property ${status}`);
+  const counts = [];
+  page.on("pending", (count) => counts.push(count));
+  await online(page);
+  await page.set("listeners", 1);
+  stop();
+  stop();
+  page.close();
+  assert.deepEqual(calls, ["online", "online", "property online", "closed", "property closed"]);
+  assert.deepEqual(counts, [1, 0]);
+  assert.throws(() => page.on("onstatus", record), /must be one of status, problem/);
+  assert.throws(() => page.on("status"), { kind: "invalid" });
+});
+
+test("no listener ends with an outdated status if an earlier one closes the database", async () => {
+  const page = open();
+  const statuses = [];
+  page.on("status", () => page.close());
+  page.on("status", (status) => statuses.push(status));
+  await until(() => statuses.length);
+  assert.deepEqual(statuses, ["closed"]);
+});
