@@ -23,8 +23,8 @@ from nuntwist.client.errors import TEMPORARY, NuntwistError, RateLimited, TooLar
 from nuntwist.client.requests import Requests
 from nuntwist.client.values import MISSING, Body, KeyValue, Move, matches
 
-MAX_PATTERNS: Final = 1_000
-"""The maximum number of patterns that a node accepts in one ``watch`` request."""
+MAX_PATTERNS: Final = 100
+"""The maximum number of patterns that a node accepts from a visitor in one ``watch`` request."""
 MAX_REMOVED: Final = 100_000
 """The maximum number of key removals that are buffered for a watch that was resumed with ``since``.
 A watch whose reader falls further behind ends with ``TooLarge``."""

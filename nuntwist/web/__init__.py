@@ -4,7 +4,8 @@ This package has no Python code. :mod:`nuntwist.net.http.nuntwist_js` serves the
 :mod:`nuntwist.net.http.console` the console. Read
 ``nuntwist.js`` (the public API) first, then ``session.js``, which connects the parts:
 ``connection.js``, ``requests.js``, ``outbox.js`` (stored writes), ``state.js`` (the node's data),
-``pending.js`` (optimistic writes) and ``watches.js``. ``users.js`` remembers the last user, and
+``pending.js`` (optimistic writes) and ``watches.js``. ``views.js`` builds the result of each watch,
+and ``maps.js`` finds keys by pattern. ``users.js`` remembers the last user, and
 ``cache.js`` stores the state for ``persist``. The console starts in ``console/app.js``.
 ``uploads.js`` sends files, ``health.js`` detects a lost node, and ``host.js`` checks the runtime.
 ``tokens.js`` calls the application's ``getToken``, and ``events.js`` its listeners.

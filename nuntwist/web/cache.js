@@ -21,11 +21,11 @@
  * @typedef {Digest & {id: string, position: string, time: number, used: number}} Head */
 /** The cache's in-memory copy of one of this page's watches.
  * @typedef {object} Copy
- * @property {string} name
  * @property {Source} source
  * @property {Map<string, Entry>} entries The state at `position`.
  * @property {string} position
  * @property {number} time When the watch was last saved or queued for saving.
+ * @property {Set<string>} touched The keys that have changed since `position`.
  * @property {Set<string>} unsaved The keys whose rows may differ from `entries`.
  * @property {Map<string, Digest>} digests The digest of each row at the last attempt to save.
  * @property {Digest} digest The sum of `digests`.
@@ -163,8 +163,10 @@ export class Cache {
   #hasWarned = false;
   /** @type {Map<Source, Copy>} */
   #copies = new Map();
-  /** The keys that have changed since the last `commit`. @type {Set<string>} */
+  /** The watches that may have changed since the last `commit`. @type {Set<Copy>} */
   #touched = new Set();
+  /** When the log position was last saved for all watches. */
+  #refreshedAt = Date.now();
   /** The watches that wait to be saved. @type {Set<Copy>} */
   #due = new Set();
   #isSaving = false;
@@ -184,11 +186,12 @@ export class Cache {
 
   /** Load a new watch's cached keys from IndexedDB into the client's in-memory state, and save the
    * watch's changes from now on.
-   * @param {string} name @param {Source} source */
-  async load(name, source) {
+   * @param {Source} source */
+  async load(source) {
+    const { name } = source;
     const { connection, state, pending, outbox } = this.#context;
     /** @type {Copy} */
-    const copy = { name, source, ...emptyCopy() };
+    const copy = { source, ...emptyCopy() };
     this.#copies.set(source, copy);
     // An identical watch may have just ended with unsaved changes. Start saving them first, so that
     // the read below sees them.
@@ -209,23 +212,21 @@ export class Cache {
     if (!stored || !this.#copies.has(source) || this.#isClosed) return;
     Object.assign(copy, stored);
     source.since = copy.position;
-    // While a batch of changes is arriving, the page has newer keys that belong to no loaded watch
-    // yet. The stored values must not overwrite them.
-    if (state.isPartial) return;
     // If another watch covers the same key and has newer data, keep that value and ignore the
     // cached one.
-    const newer = [...this.#copies.values()].filter(
-      (other) => other.source.isKnown && (!other.source.since || other.time > copy.time),
-    );
+    /** @param {Source} other */
+    const isNewer = (other) => {
+      const time = this.#copies.get(other)?.time ?? 0;
+      return other.hasState && other.isKnown && (!other.since || time > copy.time);
+    };
     /** @param {string} key */
-    const isFree = (key) => !newer.some((other) => this.#has(other, key));
+    const isFree = (key) => !state.holdersOf(key).some(isNewer);
     const { fields, window } = copy.entries.get(DETAILS)?.value ?? {};
-    // The predicted values of pending writes may change, because they depend on the loaded values
-    // and on the fields that the node fills in.
-    for (const key of pending.written()) pending.touch(key);
-    Object.assign(source, { isKnown: true, id: window?.id, fields });
-    state.apply(this.#changesOf(copy, isFree), window && !state.windowOf(name) ? [window] : []);
-    pending.rebase((key) => this.#has(copy, key) && isFree(key));
+    const changes = this.#changesOf(copy, isFree);
+    state.markLoaded(source, window?.id, fields);
+    state.apply({ changes, windows: window && !state.windowOf(name) ? [window] : [] });
+    const written = pending.written(source.pattern);
+    pending.rebase(written.filter((key) => this.#has(copy, key) && isFree(key)));
   }
 
   /** Restore the cached values of the keys that the node did not send when it resumed a watch from
@@ -236,21 +237,29 @@ export class Cache {
     const copy = this.#copies.get(source);
     if (!copy || !source.since) return;
     const changes = this.#changesOf(copy, (key) => !received.has(key));
-    this.#context.state.apply(changes, []);
+    this.#context.state.apply({ changes });
   }
 
-  /** Record that a key is changing, so that the next `commit` saves it. @param {string} key */
-  touch(key) {
-    this.#touched.add(key);
+  /** Record that a watch is changing, so that the next `commit` saves it.
+   * @param {Source} source @param {string} [key] the key that is changing, if any */
+  touch(source, key) {
+    const copy = this.#copies.get(source);
+    if (!copy || copy.isDropped || this.#isClosed) return;
+    if (key && copy.isLive) copy.touched.add(key);
+    this.#touched.add(copy);
   }
 
   /** Schedule the changed watches for saving, now that the client has all changes up to the log
    * position `position`. Watches that the node has not confirmed yet are skipped.
    * @param {string} position */
   commit(position) {
-    for (const copy of this.#isClosed ? [] : this.#copies.values()) {
-      if (!copy.source.isKnown || copy.source.since || copy.isDropped) continue;
-      const isDue = !copy.isLive || Math.abs(Date.now() - copy.time) > REFRESH_MS;
+    const isRefresh = Math.abs(Date.now() - this.#refreshedAt) > REFRESH_MS;
+    if (isRefresh) this.#refreshedAt = Date.now();
+    const copies = isRefresh ? this.#copies.values() : this.#touched;
+    for (const copy of this.#isClosed ? [] : copies) {
+      const { source, isDropped, isLive } = copy;
+      if (!this.#copies.has(source) || !source.isKnown || source.since || isDropped) continue;
+      const isDue = isRefresh || !isLive;
       this.#follow(copy);
       copy.position = position;
       if (!isDue && !copy.unsaved.size) continue;
@@ -377,16 +386,16 @@ export class Cache {
   }
 
   /** Whether a key belongs to a watch. @param {Copy} copy @param {string} key */
-  #has({ name, source }, key) {
+  #has({ source: { name, query } }, key) {
     const { state, matches } = this.#context;
-    return source.query ? !!state.windowOf(name)?.keySet.has(key) : matches(name, key);
+    return query ? !!state.windowOf(name)?.keySet.has(key) : matches(name, key);
   }
 
   /** The changes that load the stored entries of a watch into the page's state.
    * @param {Copy} copy @param {(key: string) => boolean} isWanted */
   #changesOf(copy, isWanted) {
     const { known } = this.#context.state;
-    const others = copy.source.query ? [] : [...known.keys()].filter((key) => this.#has(copy, key));
+    const others = copy.source.query ? [] : known.keysOf(copy.source.pattern);
     return [...new Set([...copy.entries.keys(), ...others])]
       .filter((key) => key !== DETAILS && known.get(key) !== copy.entries.get(key) && isWanted(key))
       .map((key) => copy.entries.get(key) ?? { key, removed: true });
@@ -396,13 +405,14 @@ export class Cache {
    * @param {Copy} copy */
   #follow(copy) {
     const { state } = this.#context;
-    const { name, source, entries, unsaved } = copy;
-    const window = state.windowOf(name);
+    const { source, entries, touched, unsaved } = copy;
+    const window = state.windowOf(source.name);
     const hasMoved = window?.keys !== copy.order;
     const keys =
       copy.isLive && !hasMoved
-        ? this.#touched
-        : [...entries.keys(), ...(window?.keys ?? state.known.keys())];
+        ? [...touched]
+        : [...entries.keys(), ...(window?.keys ?? state.known.keysOf(source.pattern))];
+    touched.clear();
     for (const key of keys) {
       const entry = this.#has(copy, key) ? state.known.get(key) : undefined;
       if (key === DETAILS || entry === entries.get(key)) continue;
@@ -469,7 +479,7 @@ export class Cache {
   /** Stop storing a watch, and delete it. @param {Copy} copy */
   async #drop(copy) {
     copy.isDropped = true;
-    const id = this.#idOf(copy.name);
+    const id = this.#idOf(copy.source.name);
     await this.#transact(async (stores) => {
       const head = await stores.head(id);
       if (head) await stores.remove(head);
@@ -485,7 +495,7 @@ export class Cache {
 
   /** Store a watch as it is now. @param {Stores} stores @param {Copy} copy */
   async #write(stores, copy) {
-    const id = this.#idOf(copy.name);
+    const id = this.#idOf(copy.source.name);
     const head = await stores.head(id);
     // If the stored watch has disappeared, it was evicted, or deleted by a tab that lost access. Do
     // not store it again, because that could evict another watch in turn.
@@ -531,7 +541,8 @@ export class Cache {
     }
     copy.misses = 0;
     const size = digest.size + id.length + OVERHEAD_BYTES;
-    if (size > MAX_CACHE_BYTES * EVICTION_TARGET) throw new Error(`${copy.name} is too large`);
+    if (size > MAX_CACHE_BYTES * EVICTION_TARGET)
+      throw new Error(`${copy.source.name} is too large`);
     await inSlices(stores.rows, writes, ({ key, row }) =>
       row ? stores.rows.put(row, [id, key]) : stores.rows.delete([id, key]),
     );
@@ -541,13 +552,14 @@ export class Cache {
   }
 }
 
-/** @returns {Omit<Copy, "name" | "source">} */
+/** @returns {Omit<Copy, "source">} */
 function emptyCopy() {
   const digest = { hash: 0, size: 0 };
   return {
     entries: new Map(),
     position: "",
     time: 0,
+    touched: new Set(),
     unsaved: new Set(),
     digests: new Map(),
     digest,

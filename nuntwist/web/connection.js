@@ -10,6 +10,7 @@ import { decode, encode, publicName, random } from "./values.js";
 /** @import { Login, Users } from "./users.js" */
 /** The callbacks of a connection.
  * @typedef {object} ConnectionEvents
+ * @property {() => void} onLoginSent A new socket has sent its login, which watches may follow.
  * @property {() => Promise<void>} onLogin A new socket has logged in. The status becomes `online`
  *   when the promise is fulfilled.
  * @property {(user: string | null, roles: string[]) => Promise<void>} onUser A login has succeeded.
@@ -94,6 +95,12 @@ export class Connection {
   #tokens;
   /** Whether a login is in flight. Writes wait for it, because it may return another user. */
   #isLoggingIn = false;
+  /** The messages that have followed the response to a new socket's login. They wait until its user
+   * is checked, because they may have the data of another user.
+   * @type {any[] | undefined} */
+  #unchecked;
+  /** Whether a liveness probe waits for any message. */
+  #isProbing = false;
   /** Whether `getToken` has failed in the last attempt to connect. */
   #lacksToken = false;
   /** The token of the login on this socket: undefined before the login, and empty unless it is a
@@ -170,6 +177,11 @@ export class Connection {
     // the previous network, and may hang until its timeout.
     this.on("online", () => (this.#preparing || this.socket?.readyState === 0) && this.reconnect());
     for (const type of ["online", "offline", "visibilitychange"]) this.on(type, () => this.#wake());
+    // This event reports a move to another network, but also each new estimate of the bandwidth. So
+    // it must not cause an attempt to connect, nor postpone the timeout of a probe.
+    const probeIfOpen = () => this.isReady && !this.#isProbing && this.#check();
+    const network = Reflect.get(globalThis.navigator ?? {}, "connection");
+    network?.addEventListener?.("change", probeIfOpen, { signal: this.#listening.signal });
     // Prefer to disconnect on `freeze`. It comes after `pagehide`, so writes that the application
     // makes in a `pagehide` listener are still sent.
     const hasFreeze = "onfreeze" in (globalThis.document ?? {});
@@ -193,6 +205,11 @@ export class Connection {
   /** Whether a request that is sent now is certain to run as `user`. */
   get canRead() {
     return this.isReady && !this.#isLoggingIn;
+  }
+
+  /** Whether a new socket waits for a login that is likely to succeed. */
+  get hasSentLogin() {
+    return this.#isLoggingIn && !this.isReady && !this.#loginFailure;
   }
 
   get canWrite() {
@@ -246,20 +263,22 @@ export class Connection {
 
   /** Send a request on the current socket only. If the socket is lost, the promise never
    * settles.
-   * @param {string} method @param {object} params @returns {Promise<any>} */
-  ask(method, params) {
+   * @param {string} method @param {object} params
+   * @param {(result: any) => void} [onResult] It is called before any later message is handled.
+   * @returns {Promise<any>} */
+  ask(method, params, onResult) {
     return new Promise((resolve, reject) => {
       const id = `${method} ${++this.#lastId}`;
-      this.#asked.set(id, { method, resolve, reject });
+      this.#asked.set(id, { method, onResult, resolve, reject });
       this.send({ id, method, params });
     });
   }
 
   /** Send an empty watch as a health check. A node whose data may be stale refuses it, which causes
    * a reconnect unless the session is paused.
-   * @returns {Promise<{position: string} | void>} */
-  probe() {
-    return this.ask("watch", { patterns: [] }).catch(() => {
+   * @param {(result: {position: string}) => void} [onResult] @returns {Promise<unknown>} */
+  probe(onResult) {
+    return this.ask("watch", { patterns: [] }, onResult).catch(() => {
       if (!this.isPaused) this.reconnect();
     });
   }
@@ -519,11 +538,13 @@ export class Connection {
 
   /** Restart the idle timer. @param {number} [timeout] in milliseconds */
   #resetIdleTimer(timeout = SILENCE_MS) {
+    this.#isProbing = false;
     clearTimeout(this.#silence);
     this.#silence = setTimeout(() => (this.isReady ? this.#check() : this.reconnect()), timeout);
   }
 
   #check() {
+    this.#isProbing = true;
     clearTimeout(this.#silence);
     this.#silence = setTimeout(() => this.reconnect(), PROBE_MS);
     this.#ping();
@@ -532,7 +553,7 @@ export class Connection {
   #ping() {
     // Save the returned log position, from which a reconnect resumes. Otherwise it would become too
     // old to resume from while only unwatched keys change.
-    this.probe().then((response) => response && this.#events.onPosition(response.position));
+    this.probe(({ position }) => this.#events.onPosition(position));
   }
 
   /** Return the HTTP address of a path on the current node. @param {string} path */
@@ -576,7 +597,9 @@ export class Connection {
     this.#isLoggingIn = true;
     try {
       const params = { database, token, user, session: this.secret, client: "pause" };
-      const response = await this.ask("login", params);
+      const asking = this.ask("login", params);
+      if (!this.isReady) this.#events.onLoginSent();
+      const response = await asking;
       if (socket !== this.socket) return;
       this.#balancer?.loggedIn(response.node);
       const ahead = [response.time - performance.now(), response.time - Date.now()];
@@ -615,6 +638,7 @@ export class Connection {
       if (socket === this.socket) this.#failLogin(error);
       return;
     }
+    if (socket === this.socket) this.#handleUnchecked();
     if (socket === this.socket && this.isPaused) {
       await new Promise((resolve) => {
         this.#onResumed = resolve;
@@ -664,11 +688,27 @@ export class Connection {
       // The unreadable message may have been a change or a response; a reconnect recovers it.
       return this.reconnect();
     }
-    const { id, method, params, result, error } = message;
-    this.#watchdog?.received(id != null);
+    this.#watchdog?.received(message.id != null);
     this.#resetIdleTimer();
+    if (this.#unchecked) this.#unchecked.push(message);
+    else this.#handle(message);
+  }
+
+  /** Handle the messages that have waited for the check of the login's user. */
+  #handleUnchecked() {
+    const { socket } = this;
+    const messages = this.#unchecked ?? [];
+    this.#unchecked = undefined;
+    for (const message of messages) safely(() => socket === this.socket && this.#handle(message));
+  }
+
+  /** @param {any} message */
+  #handle(message) {
+    const { id, method, params, result, error } = message;
+    const asked = this.#asked.get(id);
+    if (asked?.method === "login" && !this.isReady) this.#unchecked = [];
     // A refused renewal has its own retries, which keep the connection.
-    const isRenewal = this.isReady && this.#asked.get(id)?.method === "login";
+    const isRenewal = this.isReady && asked?.method === "login";
     const mayRetry = error?.data.retry && !isRenewal;
     if (mayRetry && error.data.kind === "rate_limited") {
       return this.#events.onNotDone(id, error.data.retry_after_ms);
@@ -684,10 +724,10 @@ export class Connection {
       return void this.#renew(Date.now() + (params.text ?? 0) * 1000);
     }
     this.#renewRetryToken(message);
-    const asked = this.#asked.get(id);
-    if (!this.#asked.delete(id)) this.#events.onMessage(message);
-    else if (error) asked.reject(new NuntwistError(error));
-    else asked.resolve(result);
+    if (!this.#asked.delete(id)) return this.#events.onMessage(message);
+    if (error) return asked.reject(new NuntwistError(error));
+    asked.resolve(result);
+    asked.onResult?.(result);
   }
 
   /** Advance the retry token to the log position of a message. A later write cannot have run before
@@ -723,6 +763,7 @@ export class Connection {
     this.isReady = false;
     this.#token = undefined;
     this.#isLoggingIn = false;
+    this.#unchecked = undefined;
     this.#preparing = undefined;
     this.#asked.clear();
     this.#events.onDisconnect();

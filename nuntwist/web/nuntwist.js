@@ -179,9 +179,7 @@ export class Database {
   #uploads = new Uploads();
   /** @type {Map<string, string>} */
   #concerns = new Map();
-  #watches = new Watches(() => {
-    if (this.#session.state.isCurrent) this.#session.requests.settle();
-  });
+  #watches = new Watches(() => this.#session.settle());
   /** Resolves the current `ready` promise.
    * @type {((outcome?: Promise<void>) => void) | undefined} */
   #settleReady;
@@ -672,7 +670,7 @@ export class Database {
     this.durable = this.#canStore && !this.#session.pending.hasUnstorable;
     // React resets a controlled input as soon as its handler returns, which moves the caret. So
     // show a write at once while an `input` event is being dispatched.
-    if (this.#input?.eventPhase) this.#watches.notify(true);
+    if (this.#input?.eventPhase) this.#watches.notify();
     if (this.#willShow) return;
     this.#willShow = true;
     queueMicrotask(() => {

@@ -1,7 +1,7 @@
 // A list that consists of the pages of a query function, each with an ordinary subscription.
 //
 // A new page has only a cursor at its start. When its result names an `end`, the page is subscribed
-// again with that as `until`. A result that ends before `until` splits the page in the same way.
+// again with that as `until`, and the node only confirms the result. A result that ends before `until` splits the page in the same way.
 //
 // Splits alone would add pages without end. So small neighbours are joined, and trailing pages are
 // dropped when the list holds far more than its user has loaded.
@@ -10,15 +10,17 @@ import { failure, isAboutRights, safely } from "./errors.js";
 
 /** @import { NuntwistError } from "./errors.js" */
 /** @import { OnCallError, PagedList, PagingStatus } from "./nuntwist.js" */
+/** @import { CallResult } from "./state.js" */
 /** @import { Watches } from "./watches.js" */
 /** `until` is undefined before the first result, and empty at the end of the list. `rows` has the
  * items by id, and `received` numbers the results in their order of arrival. A page is `queued`
  * until its subscription is `requested`, and is then `subscribed` or `refused`. `turn` is its place
  * in that queue. `scanned` is the number of its rows with those that the function has left out; it
- * is known only while the page is current, and a node of 2.1.0 does not send it.
+ * is known only while the page is current, and a node of 2.1.0 does not send it. `latest`
+ * has its last result as the node sent it.
  * @typedef {{size: number, after: string, until?: string, rows: Map<string, any>, received: number,
  *   state: "queued" | "requested" | "subscribed" | "refused", turn: number, stop?: () => void,
- *   scanned?: number, fromCache?: boolean,
+ *   scanned?: number, fromCache?: boolean, latest: {result?: CallResult},
  *   error?: NuntwistError}} LoadedPage */
 
 /** The largest `size` that a node accepts. */
@@ -27,6 +29,9 @@ const MAX_PAGE_SIZE = 100;
 const MAX_PAGES_PER_LOAD = 32;
 /** A list keeps two pages of items more than was loaded, and at least this many. */
 const MIN_SPARE_ITEMS = 30;
+/** The most subscriptions that wait for their first result. With two, the next page can load while
+ * the previous one is subscribed again. More would only compete for the function's rate. */
+const MAX_REQUESTED = 2;
 
 /** The items of some pages, by id. Pages update apart, so a row that has moved can be in two of
  * them. The later result wins.
@@ -138,7 +143,8 @@ export class Pages {
   /** @param {string} after @param {number} size */
   #append(after, size) {
     const turn = this.#turns++;
-    this.#pages.push({ size, after, rows: new Map(), received: 0, state: "queued", turn });
+    const rows = new Map();
+    this.#pages.push({ size, after, rows, received: 0, state: "queued", turn, latest: {} });
   }
 
   /** @param {LoadedPage} page */
@@ -147,13 +153,18 @@ export class Pages {
     Object.assign(page, { state: "queued", turn, scanned: undefined });
   }
 
-  /** Subscribe to one page at a time, so that the pages do not compete for the function's rate.
-   * They take turns, or a first page that keeps splitting would starve the others. */
+  /** Subscribe to the next queued pages. They take turns, or a first page that keeps splitting would
+   * starve the others. */
   #requestNext() {
-    if (this.#timer || this.#pages.some(({ state }) => state === "requested")) return;
+    if (this.#timer) return;
+    const requested = this.#pages.filter(({ state }) => state === "requested");
     const queued = this.#pages.filter(({ state }) => state === "queued");
-    const [page] = queued.sort((left, right) => left.turn - right.turn);
-    if (!page) return;
+    queued.sort((left, right) => left.turn - right.turn);
+    for (const page of queued.slice(0, MAX_REQUESTED - requested.length)) this.#request(page);
+  }
+
+  /** @param {LoadedPage} page */
+  #request(page) {
     const { name, args } = this.#call;
     const { size, after, until } = page;
     page.state = "requested";
@@ -163,6 +174,7 @@ export class Pages {
       // An undefined result is followed by an error or a restart, which decides about the rows.
       (result, { fromCache }) => result !== undefined && this.#receive(page, result, fromCache),
       (error, isSubscribed) => this.#fail(page, error, isSubscribed),
+      page.latest,
     );
   }
 
@@ -203,7 +215,7 @@ export class Pages {
   #split(page, end, rows) {
     // The second part keeps showing the old rows until it has a result.
     const others = new Map([...page.rows].filter(([id]) => !rows.has(id)));
-    const rest = { ...page, after: end, rows: others };
+    const rest = { ...page, after: end, rows: others, latest: {} };
     // If new rows arrive at the end of a full list, give the last page a fixed end. Otherwise it
     // would be dropped with rows that have just been shown.
     if (!page.until && this.#count() >= this.#maxItems) rest.until = undefined;

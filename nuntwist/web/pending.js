@@ -1,21 +1,25 @@
 // Optimistic updates: the client's pending writes, applied on top of the node's state.
 
 import { abortReason, failure, invalid } from "./errors.js";
+import { KeyMap } from "./maps.js";
 import { fieldAt } from "./order.js";
 import { byStamp, checkRoom } from "./requests.js";
 import { cloneOf, copyOf, isObject, merged, REMOVE, rounded } from "./values.js";
 
 /** @import { Operation, Options } from "./nuntwist.js" */
 /** @import { Requests } from "./requests.js" */
-/** @import { State } from "./state.js" */
+/** @import { NodeFields, State } from "./state.js" */
 /** An operation with the time of its call. `time` is on the node's clock, and defaults to now.
  * `stamp` is on the device's clock, and determines the order in which writes are sent.
  * @typedef {Operation & {time?: number, stamp?: number}} Timed */
 /** The pending operations of one key, in order. They are applied to `base`, the key's value on the
  * node. `base` is not updated while `increments` (the number of pending increments) is above zero,
  * because a newer value may already include them. It is not updated either while the key is not
- * watched.
- * @typedef {{operations: Set<Timed>, increments: number, base: any}} Overlay */
+ * watched. `last` is the operation that was added last.
+ * @typedef {{operations: Set<Timed>, increments: number, base: any, last?: Timed,
+ *   prediction?: Prediction}} Overlay */
+/** The `value` after all operations of an overlay, with the inputs from which it was computed.
+ * @typedef {{value: any, base: any, fields?: NodeFields}} Prediction */
 
 /** This stands for the value of a key that was not watched when it was written. */
 const UNKNOWN = Symbol();
@@ -53,8 +57,8 @@ export class Pending {
   #writes = new Set();
   /** The writes of lasting keys that the outbox cannot store. @type {Set<Operation[]>} */
   #unstorable = new Set();
-  /** @type {Map<string, Overlay>} */
-  #overlays = new Map();
+  /** @type {KeyMap<Overlay>} */
+  #overlays = new KeyMap();
   /** For each key that may have changed, the value that the application last saw.
    * @type {Map<string, any>} */
   #before = new Map();
@@ -73,19 +77,18 @@ export class Pending {
     const overlay = this.#overlays.get(key);
     if (!overlay) return stored;
     if (!overlay.increments && this.#state.covers(key)) overlay.base = stored;
-    let value = overlay.base;
-    for (const operation of overlay.operations) value = this.#apply(value, operation);
+    const value = this.#predict(key, overlay);
     return value === UNKNOWN ? stored : value;
   }
 
-  /** The keys that may have a value. */
-  keys() {
-    return [...this.#state.known.keys(), ...this.#overlays.keys()];
+  /** The keys of a pattern that may have a value. @param {string} pattern */
+  keysOf(pattern) {
+    return [...this.#state.known.keysOf(pattern), ...this.written(pattern)];
   }
 
-  /** The keys that have pending writes. */
-  written() {
-    return [...this.#overlays.keys()];
+  /** The keys of a pattern that have pending writes. @param {string} pattern */
+  written(pattern) {
+    return this.#overlays.keysOf(pattern);
   }
 
   /** Whether no earlier operation on the same key is pending. @param {Operation} operation */
@@ -97,7 +100,9 @@ export class Pending {
   /** Whether an increment of the same key is pending after this operation.
    * @param {Operation} operation */
   precedesIncrement(operation) {
-    const all = [...(this.#overlays.get(operation.key)?.operations ?? [])];
+    const overlay = this.#overlays.get(operation.key);
+    if (!overlay?.increments) return false;
+    const all = [...overlay.operations];
     return all.slice(all.indexOf(operation)).some(({ op }) => op === "increment");
   }
 
@@ -105,8 +110,10 @@ export class Pending {
    * @param {string} key
    * @param {any} time */
   hasTime(key, time) {
-    const all = /** @type {Timed[]} */ ([...(this.#overlays.get(key)?.operations ?? [])]);
-    return all.some((operation) => operation.time === time);
+    const overlay = this.#overlays.get(key);
+    if (overlay?.last?.time === time) return true;
+    for (const operation of overlay?.operations ?? []) if (operation.time === time) return true;
+    return false;
   }
 
   /** The number of pending writes. */
@@ -140,6 +147,8 @@ export class Pending {
       }
       operation.time = Math.floor(operation.time ?? this.#state.now());
       overlay.operations.add(operation);
+      overlay.last = operation;
+      extend(overlay, operation);
       if (op === "increment") overlay.increments++;
     }
     this.#onChange(this.#writes.size);
@@ -152,15 +161,18 @@ export class Pending {
     for (const write of writes) this.add(write);
     for (const overlay of this.#overlays.values()) {
       overlay.operations = new Set([...overlay.operations].sort(byStamp));
+      overlay.last = undefined;
+      overlay.prediction = undefined;
     }
   }
 
   /** Use the values just loaded from the offline cache as the base to which pending operations
-   * apply, for the keys that `isLoaded` selects.
-   * @param {(key: string) => boolean} isLoaded */
-  rebase(isLoaded) {
-    for (const [key, overlay] of this.#overlays) {
-      if (isLoaded(key)) overlay.base = this.#state.known.get(key)?.value;
+   * apply.
+   * @param {string[]} keys */
+  rebase(keys) {
+    for (const key of keys) {
+      const overlay = this.#overlays.get(key);
+      if (overlay) overlay.base = this.#state.known.get(key)?.value;
     }
   }
 
@@ -168,8 +180,13 @@ export class Pending {
    * increment.
    * @param {Operation} operation @param {Partial<Operation>} fields */
   revise(operation, fields) {
+    const overlay = this.#overlays.get(operation.key);
+    // A `check` has had no effect on the prediction.
+    const isAppended = operation === overlay?.last && operation.op === "check";
     this.touch(operation.key);
     Object.assign(operation, fields);
+    if (isAppended) extend(overlay, operation);
+    else if (overlay) overlay.prediction = undefined;
     this.#onChange(this.#writes.size);
   }
 
@@ -192,16 +209,18 @@ export class Pending {
         earlier.value = applied(earlier.value, operation);
       }
       overlay.operations.delete(operation);
+      overlay.prediction = undefined;
+      if (overlay.last === operation) overlay.last = undefined;
       if (op === "increment") overlay.increments--;
-      if (result)
-        overlay.base = op === "increment" ? sums.shift() : this.#apply(overlay.base, operation);
+      if (result && op === "increment") overlay.base = sums.shift();
+      else if (result) overlay.base = predicted(overlay.base, operation, this.#state.fieldsOf(key));
       if (!overlay.operations.size) this.#overlays.delete(key);
     }
     this.#onChange(this.#writes.size);
   }
 
   /** Remember the value of a key that is about to change, if the key has pending writes. Returns
-   * whether it is remembered, in which case `takeChanged` reports any change.
+   * whether it is remembered, in which case `takeTouched` reports any change.
    * @param {string} key */
   touch(key) {
     if (this.#overlays.has(key) && !this.#before.has(key)) this.#before.set(key, this.valueOf(key));
@@ -210,43 +229,63 @@ export class Pending {
 
   /** Return the keys that were touched since the last call, each with whether its value differs.
    * So a write that the node confirms as predicted is not reported as a second change.
-   * @returns {[string, boolean][]} */
-  takeChanged() {
+   * @returns {{key: string, value: any, hasChanged: boolean}[]} */
+  takeTouched() {
     const touched = [...this.#before];
     this.#before.clear();
-    return touched.map(([key, before]) => [
-      key,
-      JSON.stringify(before) !== JSON.stringify(this.valueOf(key)),
-    ]);
+    return touched.map(([key, before]) => {
+      const value = this.valueOf(key);
+      const hasChanged = value !== before && JSON.stringify(value) !== JSON.stringify(before);
+      return { key, value, hasChanged };
+    });
   }
 
-  /** Predict the value after an operation, including the fields that the node fills in, such as the
-   * owner and the creation time. An existing key keeps those fields, except for `updated`.
-   * @param {any} before @param {Timed} operation */
-  #apply(before, operation) {
-    const value = applied(before, operation);
-    const fields = this.#state.fieldsOf(operation.key);
-    if (!fields || !isObject(value)) return value;
-    let written = value;
-    for (const [name, initial] of Object.entries(fields.initial)) {
-      const isTime = name === fields.created || name === fields.updated;
-      if (name === fields.updated && before !== undefined) {
-        if (/^(set|merge)$/.test(operation.op ?? "set")) {
-          const keepsTime = fields.settable?.includes(name) && fieldAt(value, name) === "keep";
-          const previousTime = keepsTime ? fieldAt(before, name) : undefined;
-          written = withField(written, name.split("."), previousTime ?? operation.time);
-        }
-        continue;
-      }
-      const given = fields.settable?.includes(name) && fieldAt(value, name);
-      if (isTime ? Number.isInteger(given) : typeof given === "string") continue;
-      const old = fieldAt(before, name);
-      const kept = old !== undefined ? old : isTime ? operation.time : initial;
-      const field = name === "file" ? fileAfter(kept, operation) : kept;
-      written = withField(written, name.split("."), field);
+  /** Return the value after all operations of a key. It is computed again only if its inputs have
+   * changed. @param {string} key @param {Overlay} overlay */
+  #predict(key, overlay) {
+    const { base, prediction } = overlay;
+    const fields = this.#state.fieldsOf(key);
+    if (prediction && prediction.base === base && prediction.fields === fields) {
+      return prediction.value;
     }
-    return written;
+    let value = base;
+    for (const operation of overlay.operations) value = predicted(value, operation, fields);
+    overlay.prediction = { value, base, fields };
+    return value;
   }
+}
+
+/** Apply a new last operation to the prediction of an overlay.
+ * @param {Overlay} overlay @param {Timed} operation */
+function extend({ prediction }, operation) {
+  if (prediction) prediction.value = predicted(prediction.value, operation, prediction.fields);
+}
+
+/** Predict the value after an operation, including the fields that the node fills in, such as the
+ * owner and the creation time. An existing key keeps those fields, except for `updated`.
+ * @param {any} before @param {Timed} operation @param {NodeFields} [fields] */
+function predicted(before, operation, fields) {
+  const value = applied(before, operation);
+  if (!fields || !isObject(value)) return value;
+  let written = value;
+  for (const [name, initial] of Object.entries(fields.initial)) {
+    const isTime = name === fields.created || name === fields.updated;
+    if (name === fields.updated && before !== undefined) {
+      if (/^(set|merge)$/.test(operation.op ?? "set")) {
+        const keepsTime = fields.settable?.includes(name) && fieldAt(value, name) === "keep";
+        const previousTime = keepsTime ? fieldAt(before, name) : undefined;
+        written = withField(written, name.split("."), previousTime ?? operation.time);
+      }
+      continue;
+    }
+    const given = fields.settable?.includes(name) && fieldAt(value, name);
+    if (isTime ? Number.isInteger(given) : typeof given === "string") continue;
+    const old = fieldAt(before, name);
+    const kept = old !== undefined ? old : isTime ? operation.time : initial;
+    const field = name === "file" ? fileAfter(kept, operation) : kept;
+    written = withField(written, name.split("."), field);
+  }
+  return written;
 }
 
 /** Predict the field `file` after an operation that may remove, rename or move a file.

@@ -119,6 +119,12 @@ export class Requests {
   /** These functions settle the promises of requests that have a response.
    * @type {(() => void)[]} */
   #unsettled = [];
+  /** How many of these the next `settle` may call. */
+  #confirmed = 0;
+  /** The pending requests, without the reads and messages in flight. Those hold up no other request,
+   * so sending need not visit them.
+   * @type {Set<Request>} */
+  #queue = new Set();
 
   /** @param {Connection} connection @param {Outbox} outbox
    * @param {() => void} beforeSending Called first, to send what must precede the queued requests.
@@ -130,7 +136,7 @@ export class Requests {
     this.#onCall = onCall;
   }
 
-  /** Send a request, with retries. Its promise settles in the first `settle()` after the response.
+  /** Send a request, with retries. Its promise settles after `confirm` and `settle`.
    * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
   call(call, signal) {
     return new Promise((resolve, reject) => {
@@ -149,6 +155,7 @@ export class Requests {
         this.send();
       });
       this.waiting.set(request.id, request);
+      this.#queue.add(request);
       this.send();
       if (call.isStored && this.waiting.has(request.id)) this.#outbox.add(request);
     });
@@ -171,6 +178,7 @@ export class Requests {
     );
     this.waiting.clear();
     for (const request of queue.sort(byStamp)) this.waiting.set(request.id, request);
+    this.#queue = new Set(queue);
     this.makeBacklog();
     return results;
   }
@@ -202,6 +210,7 @@ export class Requests {
     // again, to be sent in normal order.
     if (request.state === "early" && kind === "rate_limited") return this.notDone(id, 0);
     this.waiting.delete(id);
+    this.#queue.delete(request);
     if (!error) this.#outbox.remove(request);
     if (request.once) this.#maxInFlight = Math.min(MAX_IN_FLIGHT, this.#maxInFlight + 1);
     // A node that is unavailable refuses a retry without checking whether the first attempt ran, so
@@ -234,17 +243,26 @@ export class Requests {
   /** Queue the requests in flight again, because their socket is lost. */
   lost() {
     for (const request of this.waiting.values()) request.state = "queued";
+    this.#queue = new Set(this.waiting.values());
     this.#triedEarly = new WeakSet();
   }
 
-  /** Settle the promises of the requests that have a response. */
+  /** Let the next `settle` include all responses so far. */
+  confirm() {
+    this.#confirmed = this.#unsettled.length;
+  }
+
+  /** Settle the promises of the requests whose responses are confirmed. */
   settle() {
-    for (const settle of this.#unsettled.splice(0)) settle();
+    const confirmed = this.#unsettled.splice(0, this.#confirmed);
+    this.#confirmed = 0;
+    for (const settle of confirmed) settle();
   }
 
   /** Settle all promises, because no more responses will arrive. @param {NuntwistError} error */
   end(error) {
     clearTimeout(this.#pause);
+    this.confirm();
     this.settle();
     // For a write that was sent or stays in the outbox, `error` would wrongly imply that it is
     // never applied.
@@ -257,13 +275,20 @@ export class Requests {
       else request.reject(error);
     }
     this.waiting.clear();
+    this.#queue.clear();
+  }
+
+  /** Whether a request waits that may change data. */
+  hasNonReads() {
+    for (const request of this.#queue) if (!isRead(request)) return true;
+    return false;
   }
 
   /** Whether a new write would queue behind writes that have waited for a connection. Those are at
    * the front of the queue, so only the first write is checked. */
   hasBacklog() {
     if (!this.#connection.canWrite) return true;
-    for (const request of this.waiting.values()) {
+    for (const request of this.#queue) {
       if (needsNumber(request)) return request.isBacklog;
     }
   }
@@ -304,6 +329,7 @@ export class Requests {
   /** Reject and abandon a request, if it is pending. @param {Request} request @param {any} error */
   #fail(request, error) {
     if (!this.waiting.delete(request.id)) return;
+    this.#queue.delete(request);
     this.#outbox.remove(request);
     request.reject(error);
   }
@@ -314,6 +340,7 @@ export class Requests {
     // The node has just confirmed that no attempt of this write has run, so its age starts again.
     if (request.state === "resent") request.sent = Date.now();
     request.state = "queued";
+    if (!this.#queue.has(request)) this.#queue = new Set(this.waiting.values());
     // The node refuses all writes behind this one too, so begin again with one at a time.
     this.#maxInFlight = 1;
     this.#pause ??= setTimeout(() => {
@@ -339,7 +366,7 @@ export class Requests {
 
   /** During an outage, send the reads at the front of the queue. */
   #sendReads() {
-    for (const request of this.waiting.values()) {
+    for (const request of this.#queue) {
       if (!isRead(request) || request.isHeld) return;
       if (request.state === "queued") this.#transmit(request);
     }
@@ -353,7 +380,7 @@ export class Requests {
     // request is sent. The loop still continues, so that the following writes are numbered and
     // marked in the same IndexedDB transaction.
     let awaitsOutbox = false;
-    for (const request of this.waiting.values()) {
+    for (const request of this.#queue) {
       if (request.state === "early") return;
       const once = this.#numberFor(request);
       if (request.state === "queued") {
@@ -401,7 +428,7 @@ export class Requests {
   /** While a rate limit pauses the writes, send the requests that need not wait. */
   #sendDuringPause() {
     const writtenKeys = new Set();
-    for (const request of this.waiting.values()) {
+    for (const request of this.#queue) {
       if (request.state === "queued" && this.#maySkipPause(request, writtenKeys)) {
         this.#triedEarly.add(request);
         this.#transmit(request);
@@ -455,6 +482,7 @@ export class Requests {
     if (!needsNumber(request)) request.state = "sent";
     else if (!once) request.state = "early";
     else request.state = sent ? "resent" : "sent";
+    if (!needsNumber(request)) this.#queue.delete(request);
     if (!sent) request.retryToken = this.#connection.retryToken;
     request.sent ||= Date.now();
     return true;

@@ -69,7 +69,10 @@ export class Session {
     /** @type {Outbox} */
     this.outbox = new Outbox(users, isDurable, this.connection, {
       onAdopted: (calls) => this.#adopt(calls),
-      onReady: () => this.requests.send(),
+      onReady: () => {
+        this.requests.send();
+        if (!this.connection.isReady) this.state.requestWaiting();
+      },
       onTaken: () => {
         if (this.connection.ended) return;
         this.isTaken = true;
@@ -88,11 +91,15 @@ export class Session {
     this.presence = new Presence(this.connection, this.requests);
     /** @type {State} */
     this.state = new State(this.connection, {
-      onKey: (key) => this.pending.touch(key) || watches.markKey(key),
-      onWindow: (window) => watches.markWindow(window),
-      onFields: () => this.pending.written().forEach((key) => this.pending.touch(key)),
+      onKey: (key, sources) => this.pending.touch(key) || watches.markKey(key, sources),
+      onSource: (source) => watches.markSource(source),
+      onCoverage: (pattern) => {
+        for (const key of this.pending.written(pattern)) this.pending.touch(key);
+      },
       onRefusal: (name, error) => watches.refuse(name, error),
-      onFetched: () => watches.notify(),
+      onResponse: () => watches.notifySoon(),
+      onCacheRead: () => watches.notify(),
+      hasWrites: () => this.#hasWrites(),
     });
     /** @type {Pending} */
     this.pending = new Pending(this.state, events.onPending);
@@ -113,6 +120,26 @@ export class Session {
     this.requests.resume();
     this.#onTime();
     this.outbox.adopt();
+  }
+
+  /** Whether the session has something to send after a login that must precede its watches. */
+  #hasWrites() {
+    const { pending, outbox, presence, requests } = this;
+    const counts = [pending.size, presence.owned.size, this.#concerns.size];
+    return counts.some(Boolean) || outbox.isLoading || requests.hasNonReads();
+  }
+
+  /** Settle the promises of the requests whose effects the watches have shown. */
+  settle() {
+    this.#confirmResponses();
+    this.requests.settle();
+  }
+
+  /** Confirm the responses so far, if the state has the changes of their writes. Those may also be
+   * in an unfinished batch. */
+  #confirmResponses() {
+    const { isCurrent, isPartial } = this.state;
+    if (isCurrent && !(isPartial && this.#watches.hasResults)) this.requests.confirm();
   }
 
   /** Set the concerns on a new socket. The node runs the retried calls after them. */
@@ -177,6 +204,7 @@ export class Session {
         this.isMistaken = !this.connection.login;
         events.onOtherUser();
       },
+      onLoginSent: () => this.state.requestWaiting(),
       onLogin: async () => {
         // Send queued writes before resuming watches, so that their first results include them.
         this.presence.resume();
@@ -188,13 +216,16 @@ export class Session {
         this.presence.resume();
         this.requests.makeBacklog();
         this.requests.send();
-        this.state.retryRefused();
+        this.state.requestWaiting();
       },
       onRefusal: (error) => {
         this.#watches.refuse(undefined, error);
         this.state.opening?.then(() => this.state.cache?.clear());
       },
-      onRenewal: () => this.requests.send(),
+      onRenewal: () => {
+        this.requests.send();
+        this.state.requestWaiting();
+      },
       onMessage: (message) => this.#receive(message),
       onNotDone: (id, pause) => this.requests.notDone(id, pause),
       onPosition: (position) => this.state.change({ position, changes: [] }),
@@ -202,8 +233,6 @@ export class Session {
       onDisconnect: () => {
         this.requests.lost();
         this.state.disconnect();
-        // Writes that were made while the watches were resuming have not been shown yet.
-        if (this.pending.size && !this.connection.ended) this.#watches.notifySoon();
       },
       onEnd: (error, isRefused) => {
         this.outbox.leave();
@@ -243,9 +272,8 @@ export class Session {
     const { state, requests, presence } = this;
     if (message.method === "message") return this.#watches.hear(message.params);
     if (message.method === "changes") {
-      // No promise settles during a batch. On a slow line one batch may follow another at once, so
-      // finish the last complete one now.
-      if (!message.params.position && !state.isPartial) this.#watches.notifyIfDue();
+      // On a slow line one batch may follow another at once, so a frame may never fall between them.
+      this.#confirmResponses();
       state.change(message.params);
       // A heartbeat has only a position.
       if (message.params.changes.length) this.#events.onChanges(message.params.changes);

@@ -1,19 +1,23 @@
 // The client's copy of the watched keys and live query results, and the log position it reflects.
 
 import { isTemporary } from "./errors.js";
-import { levelsOf, matches } from "./values.js";
+import { KeyMap, MultiMap, PatternMap } from "./maps.js";
+import { levelsOf } from "./values.js";
 
 /** @import { Cache } from "./cache.js" */
 /** @import { Connection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
-/** A subscription at the node: a key pattern, or a live query, whose result has an `id`. `hasState`
+/** A subscription at the node: a key pattern, or a live query, whose result has an `id`. Its `name`
+ * is the pattern, or the JSON text of the query. `hasState`
  * is false for a listener of published messages, which needs no stored values. `isKnown` says that
  * the initial state has arrived. `fields` is plain JSON, from the node's response to `watch`.
  * `isLoading` is true while the offline cache is read. `since` is the log position of the data
  * loaded from that cache, and is cleared when the node responds.
  * With `isCall`, `query` has the name and arguments of a query function, and `pattern` is empty.
- * @typedef {{pattern: string, query?: object, isCall?: boolean, id?: string, hasState: boolean,
- *   isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean, since?: string}} Source */
+ * `expected` is then its probable first result, which the node need not send again.
+ * @typedef {{name: string, pattern: string, query?: any, isCall?: boolean, id?: string,
+ *   hasState: boolean, isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean,
+ *   since?: string, expected?: CallResult}} Source */
 /** The fields that the node fills in for keys that match a template, in which `*` is any segment.
  * `initial` has their values for a new key. `created` and `updated` name the fields for times.
  * `settable` lists the fields in which the node keeps an owner or time that the client supplies.
@@ -27,18 +31,27 @@ import { levelsOf, matches } from "./values.js";
  * function has a `result`, and no keys.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number, truncated?: boolean, result?: CallResult}} Window */
+/** A `changes` notification. @typedef {{position?: string, changes: any[], windows?: any[]}} Changes */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
- * @property {(key: string) => void} onKey The entry of a key is about to change.
- * @property {(window: Window) => void} onWindow The keys or counts of a live query's result may
- *   have changed.
- * @property {() => void} onFields A subscription's `fields` may be about to change.
+ * @property {(key: string, sources: Source[]) => void} onKey The entry of a key is about to change
+ *   for these subscriptions.
+ * @property {(source: Source) => void} onSource A subscription has been loaded, or the keys or
+ *   counts of its live query may have changed.
+ * @property {(pattern: string) => void} onCoverage `covers` or `fieldsOf` is about to change for
+ *   keys of a pattern.
  * @property {(name: string, error: NuntwistError) => void} onRefusal The node has refused a
  *   subscription.
- * @property {() => void} onFetched A `watch` response has arrived, or the cache was read. */
+ * @property {() => void} onResponse A `watch` response has arrived.
+ * @property {() => void} onCacheRead A subscription was looked up in the offline cache.
+ * @property {() => boolean} hasWrites Whether writes wait that must precede the watches. */
 
 /** The most keys that the result of a live query can have. */
 export const MAX_IN_WINDOW = 1000;
+/** The most patterns that a node accepts from a visitor in one request. */
+const MAX_PATTERNS = 100;
+/** A live query with only these parameters has all keys of its pattern, unless it is full. */
+const UNFILTERED = ["pattern", "limit", "order_by", "reverse"];
 
 /** @param {string} template @param {string} key */
 const fitsTemplate = (template, key) => {
@@ -49,13 +62,14 @@ const fitsTemplate = (template, key) => {
   return filled.join("/") === key;
 };
 
-/** A copy of the watched part of the database. It knows nothing of pending writes. */
+/** A copy of the watched part of the database. It knows nothing of pending writes.
+ *
+ * All subscriptions that the node has confirmed are at the same log position at all times, so the
+ * watches can be called at any moment. Changes wait in `#batch` until their position arrives. After
+ * a reconnect they also wait in `#deferred`, until the last subscription has resumed. */
 export class State {
-  /** The entries of the watched keys. @type {Map<string, {value: any, version: string}>} */
-  known = new Map();
-  /** Whether the node is in the middle of a batch of changes, so a transaction may be
-   * incomplete. */
-  isPartial = false;
+  /** The entries of the watched keys. @type {KeyMap<{value: any, version: string}>} */
+  known = new KeyMap();
   /** With `persist`, this is fulfilled when `cache` is set or cannot be used.
    * @type {Promise<void> | undefined} */
   opening;
@@ -64,23 +78,37 @@ export class State {
 
   #connection;
   #events;
-  /** The subscriptions, by name: the pattern, or the JSON text of the query.
-   * @type {Map<string, Source>} */
+  /** The subscriptions, by name. @type {Map<string, Source>} */
   #sources = new Map();
+  /** The subscriptions of patterns. @type {PatternMap<Source>} */
+  #patterns = new PatternMap();
+  /** The subscriptions of live queries and query functions. @type {PatternMap<Source>} */
+  #queries = new PatternMap();
+  /** The loaded subscriptions, by the id of their window. @type {MultiMap<Source>} */
+  #byWindow = new MultiMap();
+  /** The `fields` of the loaded subscriptions, by template. @type {MultiMap<NodeFields>} */
+  #fields = new MultiMap();
   /** The results of live queries, by id. @type {Map<string, Window>} */
   #windows = new Map();
-  /** Cached keys to evict unless a watch still needs them. @type {Set<string>} */
-  #spare = new Set();
-  /** The log position up to which all changes have arrived. A reconnect resumes from it. */
+  /** The ids of the windows that list each key. @type {MultiMap<string>} */
+  #windowIds = new MultiMap();
+  /** Keys to evict unless a watch still needs them. @type {Set<string>} */
+  #spareKeys = new Set();
+  /** The ids of such windows. @type {Set<string>} */
+  #spareWindows = new Set();
+  /** The log position up to which all changes are applied. A reconnect resumes from it. */
   #position = "";
-  /** Changes buffered until a message with a log position ends their batch. @type {any[]} */
-  #held = [];
-  /** The `watch` requests in flight, each with the keys received so far, and with the `result`
-   * whose digest it has passed.
-   * @type {Set<{names: string[], keys: Set<string>, isResumed: boolean, result?: CallResult}>} */
-  #arriving = new Set();
-  /** The subscriptions that the node has refused during an outage. @type {WeakSet<Source>} */
-  #refused = new WeakSet();
+  /** The messages of a batch that has no log position yet. @type {Changes[]} */
+  #batch = [];
+  /** Each of these functions applies a complete batch. @type {(() => void)[]} */
+  #deferred = [];
+  /** The subscriptions that have not resumed since the socket was lost. @type {Set<Source>} */
+  #outdated = new Set();
+  /** The subscriptions that wait for a login, or for the end of an outage. @type {Set<Source>} */
+  #unrequested = new Set();
+  /** The `watch` requests in flight, each with the promise of its end.
+   * @type {Map<Source[], Promise<void>>} */
+  #arriving = new Map();
 
   /** @param {Connection} connection @param {StateEvents} events */
   constructor(connection, events) {
@@ -88,53 +116,56 @@ export class State {
     this.#events = events;
   }
 
-  /** Whether subscriptions are catching up after a reconnect. */
-  get isResuming() {
-    return [...this.#arriving].some(({ isResumed }) => isResumed);
+  /** Whether the node is in the middle of a batch of changes, none of which is applied yet. */
+  get isPartial() {
+    return this.#batch.length > 0;
   }
 
-  /** Whether this copy reflects all acknowledged writes. After a reconnect, a write can be
-   * acknowledged before its change notification arrives. */
+  /** Whether this copy reflects all acknowledged writes, apart from an unfinished batch. After a
+   * reconnect, a write can be acknowledged before its change notification arrives. */
   get isCurrent() {
     return this.#connection.isReady && !this.#arriving.size;
   }
 
   /** Whether the initial data of a subscription has arrived. @param {string} name */
   has(name) {
-    const isArriving = [...this.#arriving].some(({ names }) => names.includes(name));
-    return this.#sources.get(name)?.isKnown && !isArriving;
+    return !!this.#sources.get(name)?.isKnown;
+  }
+
+  /** The subscriptions that have a key: its patterns, and the live queries that list it.
+   * @param {string} key */
+  holdersOf(key) {
+    const sources = this.#patterns.matching(key);
+    for (const id of this.#windowIds.get(key)) sources.push(...this.#byWindow.get(id));
+    return sources;
+  }
+
+  /** The subscriptions whose pattern matches a key, including those of live queries.
+   * @param {string} key */
+  matching(key) {
+    return this.#patterns.matching(key).concat(this.#queries.matching(key));
   }
 
   /** Whether the state has the value of a key, or knows that there is none. @param {string} key */
   covers(key) {
     /** @param {Source} source */
-    const hasAll = ({ query, id = "" }) => {
+    const hasAllKeys = ({ name, query, hasState, isKnown }) => {
+      if (!hasState || !isKnown) return false;
       if (!query) return true;
-      // A live query has all keys of its pattern if it is not full and has no filter.
-      const {
-        pattern,
-        limit = MAX_IN_WINDOW,
-        order_by,
-        reverse,
-        ...filters
-      } = /** @type {any} */ (query);
-      return !Object.keys(filters).length && (this.#windows.get(id)?.keys.length ?? limit) < limit;
+      const { limit = MAX_IN_WINDOW } = query;
+      const isFull = (this.windowOf(name)?.keys.length ?? limit) >= limit;
+      return !isFull && Object.keys(query).every((parameter) => UNFILTERED.includes(parameter));
     };
-    return (
-      this.known.has(key) ||
-      [...this.#sources.values()].some(
-        (source) =>
-          source.hasState && source.isKnown && matches(source.pattern, key) && hasAll(source),
-      )
-    );
+    return this.known.has(key) || this.matching(key).some(hasAllKeys);
   }
 
   /** The fields that the node fills in for a key, if the response to a watch has listed any.
    * @param {string} key */
   fieldsOf(key) {
-    for (const { fields } of this.#sources.values()) {
-      const found = fields?.find(({ template }) => fitsTemplate(template, key));
-      if (found) return found;
+    for (const template of this.#fields.names()) {
+      if (!fitsTemplate(template, key)) continue;
+      const [fields] = this.#fields.get(template);
+      return fields;
     }
   }
 
@@ -154,211 +185,295 @@ export class State {
     return this.#windows.get(this.#sources.get(name)?.id ?? "");
   }
 
-  /** Subscribe, unless already subscribed. @param {string} name @param {Source} source */
-  async watch(name, source) {
-    const before = this.#sources.get(name);
+  /** Subscribe, unless already subscribed.
+   * @param {Source} source It must be a new object, so that a late response to an earlier
+   *   subscription cannot mark this one as loaded. */
+  async watch(source) {
+    const before = this.#sources.get(source.name);
     if (before && before.hasState >= source.hasState) return;
-    // Store a new object, so that a late response to the replaced subscription cannot mark this one
-    // as loaded.
-    this.#sources.set(name, source);
+    if (before) this.#remove(before);
+    this.#sources.set(source.name, source);
+    (source.query ? this.#queries : this.#patterns).add(source);
     if (this.opening && source.hasState) {
       source.isLoading = true;
       await this.opening;
-      if (this.#sources.get(name) === source) await this.cache?.load(name, source);
-      this.#events.onFetched();
+      if (this.#isActive(source)) await this.cache?.load(source);
       source.isLoading = false;
+      this.#events.onCacheRead();
     }
-    if (this.#connection.isReady && this.#sources.get(name) === source) this.#fetch([name]);
+    this.#request([source]);
   }
 
   /** @param {string} name */
   unwatch(name) {
-    const { query, isCall } = this.#sources.get(name) ?? {};
-    this.cache?.release(this.#sources.get(name));
-    this.#sources.delete(name);
-    // Keep the keys until the response, because the node may send more changes before it.
-    const forget = () => this.#forget(query ? [] : [name]);
-    if (this.#connection.isReady)
-      this.#connection
-        .ask("unwatch", query ? { [isCall ? "call" : "query"]: query } : { patterns: [name] })
-        .then(forget, forget);
-    else forget();
+    const source = this.#sources.get(name);
+    if (!source) return;
+    const { query, isCall } = source;
+    this.#remove(source);
+    for (const key of query ? [] : this.known.keysOf(name)) this.#spareKeys.add(key);
+    this.#evict();
+    const isRequested = !this.#unrequested.delete(source) && !source.isLoading;
+    if (!isRequested && !this.#connection.isReady) return;
+    const params = query ? { [isCall ? "call" : "query"]: query } : { patterns: [name] };
+    this.#connection.ask("unwatch", params).catch(() => {});
   }
 
-  /** Resubscribe on a new socket. Patterns that were loaded fetch only the changes they missed. */
-  async resume() {
-    const sources = [...this.#sources].filter(([, source]) => !source.isLoading);
-    const known = sources
-      .filter(([, source]) => source.isKnown && source.hasState && !source.query && !source.since)
-      .map(([name]) => name);
-    const others = sources.filter(([name]) => !known.includes(name));
-    const position = this.#position;
-    await Promise.all([
-      known.length && this.#fetch(known, position),
-      ...others.map(([name, { query }]) => this.#fetch([name], query && position)),
-      // A node that is cut off from its replica set refuses watches. If there are no subscriptions,
-      // send an empty `watch` request to detect that.
-      sources.length || this.#connection.probe(),
-    ]);
-  }
-
-  /** Request the subscriptions that the node has refused during an outage. */
-  retryRefused() {
-    for (const [name, source] of this.#sources) {
-      if (this.#refused.delete(source)) this.#fetch([name]);
+  /** Request the subscriptions that have waited, if that is possible now. Patterns that were loaded
+   * fetch only the changes that they have missed. */
+  requestWaiting() {
+    if (!this.#mayRequest()) return;
+    const waiting = [...this.#unrequested];
+    this.#unrequested.clear();
+    /** @param {Source} source */
+    const isResumable = (source) => this.#outdated.has(source) && !source.query;
+    const patterns = waiting.filter(isResumable);
+    for (let start = 0; start < patterns.length; start += MAX_PATTERNS) {
+      this.#request(patterns.slice(start, start + MAX_PATTERNS), this.#position);
     }
+    for (const source of waiting) {
+      if (!isResumable(source)) this.#request([source], source.query ? this.#position : "");
+    }
+  }
+
+  /** Subscribe on a new socket, and wait for the responses, also to the requests that were sent
+   * right behind its login. */
+  async resume() {
+    this.requestWaiting();
+    // A node that is cut off from its replica set refuses watches. If there are no subscriptions,
+    // send an empty `watch` request to detect that.
+    const hasRequests = [...this.#sources.values()].some(({ isLoading }) => !isLoading);
+    await (hasRequests ? Promise.all(this.#arriving.values()) : this.#connection.probe());
   }
 
   /** Discard the incomplete data of a lost socket. */
   disconnect() {
-    // Drop the unfinished batch: a failover may roll back the log entries that it came from.
-    this.#held = [];
-    this.isPartial = false;
+    // A failover may roll back the log entries from which these changes came.
+    this.#batch = [];
+    this.#deferred = [];
     this.#arriving.clear();
-    this.#refused = new WeakSet();
+    const sources = [...this.#sources.values()];
+    this.#unrequested = new Set(sources.filter(({ isLoading }) => !isLoading));
+    const isConfirmed = (/** @type {Source} */ { hasState, isKnown, since }) =>
+      hasState && isKnown && !since;
+    this.#outdated = new Set(sources.filter(isConfirmed));
   }
 
   /** Forget all subscriptions, live query results and keys. */
   clear() {
-    for (const held of [this.#sources, this.#windows, this.known]) held.clear();
+    for (const source of this.#sources.values()) this.#remove(source);
+    this.#unrequested.clear();
+    this.known.clear();
+    this.#evict();
   }
 
   /** Handle a `changes` notification. Only the last one of a batch has a log position.
-   * @param {{position?: string, changes: any[], windows?: any[]}} params */
-  change({ position, changes, windows = [] }) {
-    for (const { keys } of this.#arriving) for (const { key } of changes) keys.add(key);
-    this.#held.push([changes, windows]);
-    this.isPartial = !position || this.#arriving.size > 0;
-    if (!position) return;
-    this.#applyHeld();
-    // While a subscription is still loading, its keys do not reflect this log position, so a
-    // reconnect must not resume from it.
-    this.#position = this.isPartial ? "" : position;
-    if (this.isPartial) return;
-    this.#dropSpare();
-    this.cache?.commit(position);
+   * @param {Changes} message */
+  change(message) {
+    this.#batch.push(message);
+    if (message.position) this.#endBatch(message.position);
   }
 
-  /** Change keys and the results of live queries. @param {any[]} changes @param {any[]} windows */
-  apply(changes, windows) {
+  /** Change keys and the results of live queries. @param {Changes} message */
+  apply({ changes, windows = [] }) {
     for (const change of changes) {
       const known = this.known.get(change.key);
       // Compare the values as well as the versions: if the node's log was replaced, as by a
       // restore, the same version can have a different value.
-      const isSame = known && JSON.stringify(known) === JSON.stringify(change);
-      if (!isSame) this.#put(change);
+      const hasSameVersion = known && known.version === change.version;
+      if (!hasSameVersion || JSON.stringify(known) !== JSON.stringify(change)) this.#put(change);
     }
     for (const window of windows) this.#move(window);
   }
 
-  #applyHeld() {
-    for (const [changes, windows] of this.#held.splice(0)) this.apply(changes, windows);
+  /** Record that a subscription has its initial data, from the node or from the offline cache.
+   * @param {Source} source @param {string | undefined} id of its window
+   * @param {NodeFields[]} [fields] */
+  markLoaded(source, id, fields = []) {
+    if (!this.#isActive(source)) return;
+    // The fields of a template also apply to its keys outside the subscription's pattern.
+    const hasNewFields = source.fields
+      ? JSON.stringify(source.fields) !== JSON.stringify(fields)
+      : fields.some(({ template }) => !this.#fields.has(template));
+    this.#events.onCoverage(hasNewFields ? "*" : source.pattern);
+    this.#unload(source);
+    // Each subscription adds objects of its own, although several may share one response.
+    Object.assign(source, { isKnown: true, id, fields: fields.map((given) => ({ ...given })) });
+    if (id) this.#byWindow.add(id, source);
+    for (const added of source.fields ?? []) this.#fields.add(added.template, added);
+    this.#markSource(source);
   }
 
-  /** The subscriptions that cache all keys of a pattern. */
-  #patterns() {
-    return [...this.#sources.values()].filter((source) => source.hasState && !source.query);
+  /** @param {Source} source */
+  #isActive(source) {
+    return this.#sources.get(source.name) === source;
   }
 
-  /** @param {string[]} patterns */
-  #knownOf(patterns) {
-    return patterns.length
-      ? [...this.known.keys()].filter((key) => patterns.some((pattern) => matches(pattern, key)))
-      : [];
+  /** @param {Source} source */
+  #remove(source) {
+    this.cache?.release(source);
+    this.#sources.delete(source.name);
+    (source.query ? this.#queries : this.#patterns).delete(source);
+    this.#outdated.delete(source);
+    this.#unload(source);
   }
 
-  /** Drop the results of ended live queries, and the keys of `patterns` that no watch needs.
-   * @param {string[]} patterns */
-  #forget(patterns) {
-    const ids = new Set([...this.#sources.values()].map(({ id }) => id));
-    for (const [id, { keys }] of this.#windows) {
-      if (ids.has(id)) continue;
+  /** Release the window and the fields of a subscription. @param {Source} source */
+  #unload(source) {
+    for (const fields of source.fields ?? []) this.#fields.delete(fields.template, fields);
+    if (!source.id) return;
+    this.#byWindow.delete(source.id, source);
+    this.#spareWindows.add(source.id);
+  }
+
+  /** Evict the windows and keys that no subscription needs. */
+  #evict() {
+    for (const id of this.#spareWindows) {
+      if (this.#byWindow.has(id)) continue;
+      for (const key of this.#windows.get(id)?.keys ?? []) this.#leave(id, key);
       this.#windows.delete(id);
-      for (const key of keys) this.#spare.add(key);
     }
-    for (const key of this.#knownOf(patterns)) this.#spare.add(key);
-    if (!this.isPartial) this.#dropSpare();
+    for (const key of this.#spareKeys) {
+      if (!this.holdersOf(key).some(({ hasState }) => hasState)) this.known.delete(key);
+    }
+    this.#spareWindows.clear();
+    this.#spareKeys.clear();
   }
 
-  /** Evict unneeded keys. Call it only between batches, because a key may arrive before the live
-   * query result that lists it. */
-  #dropSpare() {
-    const patterns = this.#patterns();
-    const windows = [...this.#windows.values()];
-    for (const key of this.#spare) {
-      if (patterns.some(({ pattern }) => matches(pattern, key))) continue;
-      if (!windows.some(({ keySet }) => keySet.has(key))) this.known.delete(key);
-    }
-    this.#spare.clear();
+  /** Whether a `watch` request may be sent now. It may follow the login at once, unless writes wait
+   * for that login: they may grant the right to watch, and the first result should include them. */
+  #mayRequest() {
+    const { canRead, hasSentLogin } = this.#connection;
+    return canRead || (hasSentLogin && !this.#events.hasWrites());
   }
 
-  /** Subscribe, and fetch all data, or only the changes after the log position `since`.
-   * @param {string[]} names several patterns, or one live query @param {string} [since] */
-  async #fetch(names, since = "") {
-    const sources = names.map((name) => /** @type {Source} */ (this.#sources.get(name)));
-    const [{ pattern, query, isCall, hasState, isKnown, since: stored }] = sources;
-    const result = this.windowOf(names[0])?.result;
-    const state = { names, keys: new Set(), isResumed: hasState && !!isKnown && !stored, result };
-    this.#arriving.add(state);
+  /** Request those of some subscriptions that have not ended, now or when it is possible.
+   * @param {Source[]} wanted several patterns, or one subscription of any kind
+   * @param {string} [since] a log position, after which only the changes are needed */
+  #request(wanted, since = "") {
+    const sources = wanted.filter((source) => this.#isActive(source));
+    if (!sources.length) return;
+    if (this.#mayRequest()) this.#arriving.set(sources, this.#fetch(sources, since));
+    else for (const source of sources) this.#unrequested.add(source);
+    return this.#arriving.get(sources);
+  }
+
+  /** Send a `watch` request, and handle its response.
+   * @param {Source[]} sources @param {string} since */
+  async #fetch(sources, since) {
+    const [{ name, pattern, query, isCall, hasState, since: stored, expected }] = sources;
+    const result = expected ?? this.windowOf(name)?.result;
+    const isEarly = !this.#connection.isReady;
     try {
       if (!hasState && pattern.endsWith("*")) {
         // A listener needs no keys, so fetch the current position first and watch from there.
         since = (await this.#connection.ask("watch", { patterns: [] })).position;
       }
-      const patterns = query ? [] : names.filter((name) => this.#sources.has(name));
-      const { position, reset, window, fields } = await this.#connection.ask("watch", {
+      const patterns = sources.map((source) => source.name).filter((key) => this.#sources.has(key));
+      const params = {
         ...(query ? { [isCall ? "call" : "query"]: query } : { patterns }),
         digest: result?.digest,
         since: stored ?? since,
-      });
-      this.#applyHeld();
-      if (!reset) this.cache?.confirm(sources[0], state.keys);
-      for (const key of reset ? this.#knownOf(patterns) : []) {
-        if (!state.keys.has(key)) this.#put({ key, removed: true });
-      }
-      this.#events.onFields();
-      for (const source of sources)
-        Object.assign(source, { isKnown: true, id: window, fields, since: undefined });
-      this.#position = position;
-      this.isPartial = false;
-      this.#dropSpare();
+      };
+      await this.#connection.ask("watch", params, (response) =>
+        this.#accept(sources, response, result),
+      );
     } catch (/** @type {any} */ error) {
-      // Try another node, and keep the keys and the position for resuming there. A rate limit (on
-      // building indexes) is no reason to switch nodes.
-      const isUnavailable = isTemporary(error) && error.kind !== "rate_limited";
-      if (isUnavailable && !this.#connection.isPaused) {
-        return void (this.#arriving.has(state) && this.#connection.reconnect());
-      }
-      for (const source of sources) {
-        // After a final refusal, a subscription misses changes while `#position` keeps advancing.
-        // So it cannot resume from that log position, and must be loaded from scratch.
-        if (isUnavailable) this.#refused.add(source);
-        else source.isKnown = false;
-      }
-      if (names.length > 1) {
-        // The error does not say which pattern was refused, so request each separately.
-        await Promise.all(
-          names.map((name) => this.#sources.has(name) && this.#fetch([name], since)),
-        );
-      } else if (!isUnavailable && this.#sources.get(names[0]) === sources[0]) {
-        this.cache?.remove(sources[0]);
-        this.#events.onRefusal(names[0], error);
-      }
-      this.isPartial = this.#held.length > 0;
+      if (this.#arriving.has(sources)) await this.#recover(sources, since, isEarly, error);
     }
-    this.#arriving.delete(state);
-    if (this.isCurrent && this.#position) this.cache?.commit(this.#position);
-    this.#events.onFetched();
+  }
+
+  /** Handle the response to `watch`. It ends the batch that has the subscription's initial data.
+   * @param {Source[]} sources
+   * @param {{position: string, reset: boolean, window?: string, fields?: NodeFields[]}} response
+   * @param {CallResult} [result] the result whose digest the request has passed */
+  #accept(sources, { position, reset, window, fields }, result) {
+    const received = new Set(this.#batch.flatMap(({ changes }) => changes.map(({ key }) => key)));
+    for (const message of this.#batch.flatMap(({ windows = [] }) => windows)) {
+      // The node has not repeated a result that the client has.
+      if (result && message.digest === result.digest) Object.assign(message, result);
+    }
+    this.#arriving.delete(sources);
+    for (const source of sources) this.#outdated.delete(source);
+    this.#endBatch(position, () => {
+      for (const source of sources.filter((candidate) => this.#isActive(candidate))) {
+        if (!reset) this.cache?.confirm(source, received);
+        for (const key of reset && !source.query ? this.known.keysOf(source.pattern) : []) {
+          if (!received.has(key)) this.#put({ key, removed: true });
+        }
+        this.markLoaded(source, window, fields);
+        source.since = undefined;
+        source.expected = undefined;
+      }
+    });
+    this.#events.onResponse();
+  }
+
+  /** Handle the failure of a `watch` request.
+   * @param {Source[]} sources @param {string} since
+   * @param {boolean} isEarly whether it was sent before the response to the login
+   * @param {NuntwistError} error */
+  async #recover(sources, since, isEarly, error) {
+    // Try another node, and keep the keys and the position for resuming there. A rate limit (on
+    // building indexes) is no reason to switch nodes.
+    const isUnavailable = isTemporary(error) && error.kind !== "rate_limited";
+    if (isUnavailable && !this.#connection.isPaused) return this.#connection.reconnect();
+    this.#arriving.delete(sources);
+    // A write that the application has made at the login may grant the right.
+    const mayHaveRight = isEarly && this.#events.hasWrites();
+    if (isUnavailable) {
+      for (const source of sources) if (this.#isActive(source)) this.#unrequested.add(source);
+    } else if (sources.length > 1 || mayHaveRight) {
+      // The error does not say which pattern was refused, so request each separately.
+      await Promise.all(sources.map((source) => this.#request([source], since)));
+    } else if (this.#isActive(sources[0])) {
+      this.cache?.remove(sources[0]);
+      this.#events.onRefusal(sources[0].name, error);
+    }
+    this.#applyDeferred();
+    this.#events.onResponse();
+  }
+
+  /** Apply the current batch, now or when all subscriptions have resumed.
+   * @param {string} position @param {() => void} [finish] runs after its changes */
+  #endBatch(position, finish) {
+    const messages = this.#batch.splice(0);
+    this.#deferred.push(() => {
+      for (const message of messages) this.apply(message);
+      finish?.();
+      this.#position = position;
+    });
+    this.#applyDeferred();
+  }
+
+  #applyDeferred() {
+    if (this.#outdated.size || !this.#deferred.length) return;
+    for (const applyBatch of this.#deferred.splice(0)) applyBatch();
+    // A key may arrive before the window that lists it, so evict only after whole batches.
+    this.#evict();
+    this.cache?.commit(this.#position);
   }
 
   /** @param {any} change */
   #put(change) {
     const { key, removed } = change;
-    this.#events.onKey(key);
-    this.cache?.touch(key);
+    const sources = this.holdersOf(key);
+    this.#events.onKey(key, sources);
+    for (const source of sources) this.cache?.touch(source, key);
     if (removed) this.known.delete(key);
     else this.known.set(key, change);
-    this.#spare.add(key);
+    if (!sources.some(({ hasState }) => hasState)) this.#spareKeys.add(key);
+  }
+
+  /** @param {Source} source */
+  #markSource(source) {
+    this.#events.onSource(source);
+    this.cache?.touch(source);
+  }
+
+  /** Record that a window no longer lists a key. @param {string} id @param {string} key */
+  #leave(id, key) {
+    this.#windowIds.delete(key, id);
+    this.#spareKeys.add(key);
   }
 
   /** Update the result of a live query, from a full list (`keys`) or a diff (`left`, `placed`).
@@ -368,28 +483,26 @@ export class State {
   #move({ id, keys, count, truncated, left = [], placed = [], prefixes, digest, value, error }) {
     /** @type {Window} */
     const window = this.#windows.get(id) ?? { keys: [], keySet: new Set(), prefixes: new Map() };
+    const sources = [...this.#byWindow.get(id)];
     const moved = new Set([...left, ...placed.map(([, key]) => key)]);
-    const before = window.keys;
+    const before = window.keySet;
     this.#windows.set(id, window);
-    window.keys = keys ?? before.filter((key) => !moved.has(key));
+    this.#spareWindows.add(id);
+    window.keys = keys ?? window.keys.filter((key) => !moved.has(key));
     for (const [place, key] of placed) window.keys.splice(place, 0, key);
     window.keySet = new Set(window.keys);
+    for (const key of window.keys) if (!before.has(key)) this.#windowIds.add(key, id);
     for (const key of before) {
       if (window.keySet.has(key)) continue;
+      // The key may return with another value before the watches are called.
+      this.#events.onKey(key, sources);
       window.prefixes.delete(key);
-      this.#spare.add(key);
+      this.#leave(id, key);
     }
     for (const [prefix, number] of levelsOf(prefixes)) window.prefixes.set(prefix, number);
     window.count = count;
     window.truncated = truncated;
-    if (digest && (value !== undefined || error)) {
-      window.result = { digest, value, error };
-    } else if (digest) {
-      // The node confirms the result that a `watch` has named. The window may hold another one by
-      // now, from an equal subscription that has just ended.
-      const request = [...this.#arriving].find(({ result }) => result?.digest === digest);
-      if (request) window.result = request.result;
-    }
-    this.#events.onWindow(window);
+    if (digest && (value !== undefined || error)) window.result = { digest, value, error };
+    for (const source of sources) this.#markSource(source);
   }
 }

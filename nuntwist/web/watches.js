@@ -1,23 +1,27 @@
 // The callbacks of watches and listeners: when they are called, and with which arguments.
 
 import { invalid, isAboutRights, NuntwistError, safely } from "./errors.js";
-import { fieldAt, placeOf } from "./order.js";
+import { MultiMap } from "./maps.js";
 import { MAX_IN_WINDOW } from "./state.js";
-import { cloneOf, compare, copyOf, encode, encodeWhere, matches } from "./values.js";
+import { cloneOf, compare, copyOf, encode, encodeWhere } from "./values.js";
+import { KeyView, PatternView, QueryView } from "./views.js";
 
 /** @import { OnCallError, OnError, OnResult, Query } from "./nuntwist.js" */
 /** @import { Pending } from "./pending.js" */
-/** @import { Source, State, Window } from "./state.js" */
-/** A watch or a listener. `name` identifies its subscription at the node (`source`). A watch has
- * `show`, which passes the `changed` keys to its callback, and `reset`, which empties its result
- * and restarts it. `isTouched` says that its live query's result or the pending writes of its
- * pattern may have changed, and `isShown` that it has had a result. A listener has `hear`, its
- * message callback. `refusal` is the kind of the error that was last reported, until the node
- * accepts the watch. `timer` tries a watch again that has exceeded a rate.
- * @typedef {{name: string, pattern: string, source: Source, changed: Set<string>, isNotified?: boolean,
- *   isTouched?: boolean, isShown?: boolean, show?: (changed: Set<string>) => void,
- *   reset?: () => void, hear?: Function, onError?: OnError, refusal?: string,
- *   timer?: ReturnType<typeof setTimeout>}} Watch */
+/** @import { CallResult, Source, State } from "./state.js" */
+/** @import { View, ViewUpdate } from "./views.js" */
+/** A watch or a listener.
+ * @typedef {object} Watch
+ * @property {Source} source Its subscription at the node, which equal watches share.
+ * @property {Set<string>} changed The keys that have changed since it was last called.
+ * @property {number} [serial] Watches are called in the order in which they began.
+ * @property {View} [view]
+ * @property {(changed: Set<string>) => void} [show] Calls its callback, if the result has changed.
+ * @property {() => void} [reset] Empties its result, and restarts it.
+ * @property {Function} [hear] The callback of a listener.
+ * @property {OnError} [onError]
+ * @property {string} [refusal] The kind of the last reported error, until the node accepts it.
+ * @property {ReturnType<typeof setTimeout>} [timer] Tries it again after it has exceeded a rate. */
 
 /** Background tabs get no animation frames, so their watches are called after this time. */
 const FRAME_MS = 100;
@@ -43,34 +47,11 @@ const queryOf = (pattern, { last, where = {}, ...rest }) => {
   return copyOf({ pattern, limit, ...Object.fromEntries(fields.sort()) });
 };
 
-/** The keys of a pattern with their values, in the order of the keys. */
-class SortedKeys {
-  /** @type {Map<string, any>} */
-  #map = new Map();
-  /** An upper bound of the keys in `#map`. A greater key can be appended without sorting. */
-  #last = "";
+/** @param {Watch} left @param {Watch} right */
+const bySerial = (left, right) => (left.serial ?? 0) - (right.serial ?? 0);
 
-  /** Update some keys; returns a new Map. It sorts only if a new key does not belong at the end.
-   * @param {Iterable<string>} keys @param {(key: string) => any} valueOf undefined if missing */
-  update(keys, valueOf) {
-    let isSorted = true;
-    for (const key of keys) {
-      const value = valueOf(key);
-      if (value === undefined) {
-        this.#map.delete(key);
-        continue;
-      }
-      if (compare(this.#last, key) < 0) this.#last = key;
-      else isSorted &&= this.#map.has(key);
-      this.#map.set(key, value);
-    }
-    if (!isSorted)
-      this.#map = new Map([...this.#map].sort(([left], [right]) => compare(left, right)));
-    return new Map(this.#map);
-  }
-}
-
-/** The watches and listeners of a client. */
+/** The watches and listeners of a client. A change marks the watches that it affects, and `notify`
+ * visits only these. */
 export class Watches {
   /** The lists of `watchPages`. Their cursors belong to one user, so they restart with the session.
    * @type {Set<{restart: () => void, skipWait: () => void}>} */
@@ -84,18 +65,29 @@ export class Watches {
   #watches = new Set();
   /** The refused watches that the next login tries again. @type {Set<Watch>} */
   #refused = new Set();
-  #hasFrame = false;
-  /** Whether the callback of a watch is running. */
-  #isTelling = false;
+  /** The members of `#watches`, by the name of their subscription. @type {MultiMap<Watch>} */
+  #byName = new MultiMap();
+  #listenerCount = 0;
+  #lastSerial = 0;
+  /** The watches whose results may have changed. @type {Set<Watch>} */
+  #marked = new Set();
+  /** Cancels the call of `notify` that waits for a frame. @type {(() => void) | undefined} */
+  #cancelFrame;
+  #isNotifying = false;
   /** The error that ended all watches. No new watch can begin while it is set.
    * @type {NuntwistError | undefined} */
   #ended;
 
   /** No watch may begin before the first `restart`.
-   * @param {() => void} onNotified Called when the watches have been notified of all received changes.
+   * @param {() => void} onNotified Called when the watches have been notified of all applied changes.
    */
   constructor(onNotified) {
     this.#onNotified = onNotified;
+  }
+
+  /** Whether there is a watch that is not a listener. */
+  get hasResults() {
+    return this.#watches.size > this.#listenerCount;
   }
 
   /** Empty all results, and watch again in a new session.
@@ -108,7 +100,7 @@ export class Watches {
     const watches = [...this.#watches];
     for (const watch of watches) {
       watch.refusal = undefined;
-      state.watch(watch.name, { ...watch.source });
+      state.watch({ ...watch.source });
     }
     for (const watch of watches) if (this.#watches.has(watch)) watch.reset?.();
     for (const list of [...this.lists]) if (this.lists.has(list)) list.restart();
@@ -122,9 +114,7 @@ export class Watches {
   /** @param {Watch} watch */
   #retry(watch) {
     clearTimeout(watch.timer);
-    if (!this.#refused.delete(watch)) return;
-    this.#watches.add(watch);
-    this.#state.watch(watch.name, { ...watch.source });
+    if (this.#refused.delete(watch)) this.#start(watch);
   }
 
   /** Begin a watch; returns a function that ends it.
@@ -148,11 +138,10 @@ export class Watches {
             ? []
             : [pattern],
       );
-    /** @param {any} result @param {Set<string>} changed @param {Map<string, number>} prefixes */
-    const record = (result, changed, prefixes = new Map()) => {
-      const pending = this.#pending
-        .written()
-        .filter((key) => (result instanceof Map ? result.has(key) : key === pattern));
+    /** @param {ViewUpdate} update */
+    const report = ({ result, changed, prefixes = new Map(), isReordered }) => {
+      const written = query?.count ? [] : this.#pending.written(pattern);
+      const pending = result instanceof Map ? written.filter((key) => result.has(key)) : written;
       const fromCache = this.#state.isCached(name);
       const truncated = !!this.#state.windowOf(name)?.truncated;
       if (truncated && !hasWarned) {
@@ -165,40 +154,39 @@ export class Watches {
       const before = noted;
       noted = JSON.stringify([pending, fromCache, truncated]);
       // If only the metadata has changed, skip a callback that does not declare that parameter.
-      if (watch.isNotified && !changed.size && (callback.length < 4 || noted === before)) return;
+      const hasNewMetadata = callback.length > 3 && noted !== before;
+      if (shown && !changed.size && !isReordered && !hasNewMetadata) return;
       // The first result reports all keys as changed, even those that another watch had loaded.
       if (!shown) changed = keysOf(result);
-      watch.isNotified = true;
-      watch.isShown = true;
       shown = [result];
       callback(result, changed, prefixes, { pending: new Set(pending), fromCache, truncated });
     };
     const reset = () => {
       const last = shown;
       shown = undefined;
-      watch.isNotified = false;
-      watch.isShown = false;
+      const view = this.#viewOf(source, !!options.last);
       watch.changed = new Set();
-      watch.show = query
-        ? this.#showWindow(watch, !!options.last, record)
-        : this.#showKeys(pattern, record);
+      watch.view = view;
+      watch.show = (changed) => report(view.update(changed));
       if (!last) return;
       const empty = query?.count ? 0 : pattern.endsWith("*") ? new Map() : undefined;
       const keys = keysOf(last[0]);
       const metadata = { pending: new Set(), fromCache: false, truncated: false };
       safely(() => callback(empty, keys, new Map(), metadata));
     };
-    const source = { pattern, query, hasState: true };
+    const source = { name, pattern, query, hasState: true };
     /** @type {Watch} */
-    const watch = { name, pattern, source, changed: new Set(), reset, onError };
+    const watch = { source, changed: new Set(), reset, onError };
     reset();
     return this.#add(watch);
   }
 
   /** Begin to watch the result of a query function; returns a function that ends the watch.
    * @param {string} functionName @param {object} args @param {OnResult<any>} callback
-   * @param {OnCallError} [onError] */
-  watchCall(functionName, args, callback, onError) {
+   * @param {OnCallError} [onError]
+   * @param {{result?: CallResult}} [latest] The watch keeps its latest result here. If it begins
+   *   with one, the node sends its first result only if that differs. */
+  watchCall(functionName, args, callback, onError, latest = {}) {
     // The node ignores the order of the arguments, so such calls must share one subscription.
     const sorted = Object.entries(copyOf(args)).sort(([left], [right]) => compare(left, right));
     const query = { name: functionName, args: Object.fromEntries(sorted) };
@@ -209,9 +197,10 @@ export class Watches {
     /** The last value or error that was reported.
      * @type {{digest: string, fromCache: boolean} | undefined} */
     let last;
+    let isShown = false;
     const clear = () => {
-      if (!watch.isShown) return;
-      watch.isShown = false;
+      if (!isShown) return;
+      isShown = false;
       safely(() => callback(undefined, { fromCache: false }));
     };
     const show = () => {
@@ -221,114 +210,113 @@ export class Watches {
       const hasChanged = result.digest !== last?.digest;
       const hasNewMetadata = callback.length > 1 && fromCache !== last?.fromCache;
       last = { digest: result.digest, fromCache };
-      watch.isNotified = true;
+      latest.result = result;
       if (result.error && hasChanged) {
         const error = new NuntwistError(cloneOf(result.error));
         if (isAboutRights(error)) clear();
         report(error, true);
       } else if (!result.error && (hasChanged || hasNewMetadata)) {
-        watch.isShown = true;
+        isShown = true;
         callback(cloneOf(result.value), { fromCache });
       }
     };
     const reset = () => {
       last = undefined;
-      watch.isNotified = false;
       clear();
     };
-    const source = { pattern: "", query, isCall: true, hasState: true };
-    /** @type {Watch} */
-    const watch = {
-      name,
-      pattern: "",
-      source,
+    const expected = latest.result;
+    return this.#add({
+      source: { name, pattern: "", query, isCall: true, hasState: true, expected },
       changed: new Set(),
       show,
       reset,
       onError: (error) => report(error, false),
-    };
-    return this.#add(watch);
+    });
   }
 
   /** Begin to listen; returns a function that ends it.
    * @param {string} pattern @param {Function} hear @param {OnError} [onError] */
   listen(pattern, hear, onError) {
-    const source = { pattern, hasState: false };
-    return this.#add({ name: pattern, pattern, source, changed: new Set(), hear, onError });
+    const source = { name: pattern, pattern, hasState: false };
+    return this.#add({ source, changed: new Set(), hear, onError });
   }
 
   /** Deliver a published message to the listeners.
    * @param {{key: string, value: any, from: string}} message */
   hear({ key, value, from }) {
-    for (const { name, hear } of this.#watches) {
-      if (hear && matches(name, key)) safely(() => hear(key, cloneOf(value), from));
+    const listeners = this.#watchesOf(this.#state.holdersOf(key)).filter(({ hear }) => hear);
+    for (const listener of listeners.sort(bySerial)) {
+      if (this.#watches.has(listener)) safely(() => listener.hear?.(key, cloneOf(value), from));
     }
   }
 
-  /** Note that a key has changed. @param {string} key */
-  markKey(key) {
-    for (const { pattern, changed, show } of this.#watches) {
-      if (show && matches(pattern, key)) changed.add(key);
+  /** Note that a key has changed for some subscriptions.
+   * @param {string} key @param {Source[]} sources */
+  markKey(key, sources) {
+    for (const watch of this.#watchesOf(sources)) {
+      if (!watch.view) continue;
+      watch.changed.add(key);
+      this.#marked.add(watch);
     }
   }
 
-  /** Note that the result of a live query may have changed. @param {Window} window */
-  markWindow(window) {
-    for (const watch of this.#watches) {
-      watch.isTouched ||= this.#state.windowOf(watch.name) === window;
-    }
+  /** Note that the result of a subscription may have changed. @param {Source} source */
+  markSource({ name }) {
+    for (const watch of this.#byName.get(name)) this.#marked.add(watch);
   }
 
   /** Call the watches before the next frame. */
   notifySoon() {
-    if (this.#hasFrame) return;
-    this.#hasFrame = true;
-    const notify = () => this.notifyIfDue();
-    if (!globalThis.requestAnimationFrame) return queueMicrotask(notify);
-    requestAnimationFrame(notify);
-    setTimeout(notify, FRAME_MS);
+    if (this.#cancelFrame) return;
+    const notify = () => this.#cancelFrame === cancel && this.notify();
+    const hasFrames = !!globalThis.requestAnimationFrame;
+    const frame = hasFrames ? requestAnimationFrame(notify) : 0;
+    const timer = hasFrames ? setTimeout(notify, FRAME_MS) : undefined;
+    const cancel = () => {
+      globalThis.cancelAnimationFrame?.(frame);
+      clearTimeout(timer);
+    };
+    this.#cancelFrame = cancel;
+    if (!hasFrames) queueMicrotask(notify);
   }
 
-  /** Call the watches now, if they wait for the next frame. */
-  notifyIfDue() {
-    if (this.#hasFrame) this.notify();
-  }
-
-  /** Call the watches whose keys have changed, unless a watch is in the middle of loading. An
-   * unfinished batch of changes is not applied yet, so they show the last complete position.
-   * @param {boolean} [isTyping] Set during an `input` event. Only the watches of newly written keys
-   *   are then called, and they are called even during a load, because a keystroke that is not
-   *   shown would be overwritten by the next one. */
-  notify(isTyping) {
-    if (isTyping && this.#isTelling) return;
-    this.#hasFrame = false;
-    const state = this.#state;
-    for (const watch of this.#watches) {
-      if (watch.refusal && state.has(watch.name)) watch.refusal = undefined;
-    }
-    const watches = [...this.#watches].filter(({ show }) => show);
-    // After a reconnect all watches resume together, so that a transaction appears atomically.
-    const isPartial = state.isPartial && watches.length > 0;
-    if (!isTyping && ((isPartial && !state.isCurrent) || state.isResuming)) return;
-    for (const [key, hasChanged] of this.#pending.takeChanged()) {
-      for (const watch of watches) watch.isTouched ||= matches(watch.pattern, key);
-      if (hasChanged) this.markKey(key);
-    }
-    for (const watch of watches) {
-      const { name, changed } = watch;
-      const hasChanged = changed.size || !watch.isNotified || watch.isTouched;
-      const isDue = isTyping ? watch.isTouched && watch.isShown : hasChanged && state.has(name);
-      if (!isDue || !this.#watches.has(watch)) continue;
+  /** Call the loaded watches whose results have changed. They all show the last complete log
+   * position, with the pending writes applied. */
+  notify() {
+    if (this.#isNotifying) return this.notifySoon();
+    this.#cancelFrame?.();
+    this.#cancelFrame = undefined;
+    this.#markWritten();
+    const marked = [...this.#marked].sort(bySerial);
+    this.#marked.clear();
+    this.#isNotifying = true;
+    for (const watch of marked) {
+      if (!this.#watches.has(watch) || !this.#state.has(watch.source.name)) continue;
+      const { changed } = watch;
       watch.changed = new Set();
-      // While a result comes from the offline cache, check the watch on every pass, so that its
-      // callback learns when the node confirms the result.
-      watch.isTouched = state.isCached(name);
-      this.#isTelling = true;
+      watch.refusal = undefined;
       safely(() => watch.show?.(changed));
-      this.#isTelling = false;
     }
-    // The changes of an acknowledged write may be in the unfinished batch, so it stays pending.
-    if (!isTyping && !isPartial) this.#onNotified();
+    this.#isNotifying = false;
+    this.#onNotified();
+  }
+
+  /** Mark the watches of the keys whose pending writes, or the values below them, have changed. */
+  #markWritten() {
+    for (const { key, value, hasChanged } of this.#pending.takeTouched()) {
+      for (const watch of this.#watchesOf(this.#state.matching(key))) {
+        if (!watch.view || watch.view.isAffectedBy?.(key, value) === false) continue;
+        if (hasChanged) watch.changed.add(key);
+        this.#marked.add(watch);
+      }
+    }
+  }
+
+  /** @param {Source[]} sources */
+  #watchesOf(sources) {
+    const watches = [];
+    for (const { name } of sources) for (const watch of this.#byName.get(name)) watches.push(watch);
+    return watches;
   }
 
   /** Call `onError` of the watches that the node has refused, unless the same kind of error was
@@ -337,22 +325,21 @@ export class Watches {
    * @param {string | undefined} name of their subscription; undefined for all
    * @param {NuntwistError} error */
   refuse(name, error) {
-    const refused = [...this.#watches].filter((watch) => name === undefined || watch.name === name);
+    const refused = [...(name === undefined ? this.#watches : this.#byName.get(name))];
     const wait = error.data.retry_after_ms;
     const mayRecover = isAboutRights(error) || error.kind === "not_found" || wait > 0;
     for (const watch of refused) {
-      this.#watches.delete(watch);
+      this.#stop(watch);
       if (mayRecover) this.#refused.add(watch);
       if (wait > 0) watch.timer = setTimeout(() => this.#retry(watch), wait);
     }
-    for (const ended of new Set(refused.map((watch) => watch.name))) this.#state.unwatch(ended);
     for (const watch of refused) {
-      const { pattern, reset, onError } = watch;
+      const { source, reset, onError } = watch;
       if (mayRecover) reset?.();
       if (watch.refusal === error.kind) continue;
       watch.refusal = error.kind;
       if (onError) safely(() => onError(error));
-      else console.error(`nuntwist: the watch of ${pattern} was refused:`, error);
+      else console.error(`nuntwist: the watch of ${source.pattern} was refused:`, error);
     }
   }
 
@@ -362,7 +349,7 @@ export class Watches {
   end(error, isRefused) {
     this.#ended ??= error;
     const watches = [...this.#watches];
-    this.#watches.clear();
+    for (const watch of watches) this.#stop(watch);
     for (const { timer } of this.#refused) clearTimeout(timer);
     this.#refused.clear();
     for (const list of this.lists) list.skipWait();
@@ -372,129 +359,47 @@ export class Watches {
     }
   }
 
-  /** @param {Watch} watch */
+  /** @param {Source} source @param {boolean} isBackwards @returns {View} */
+  #viewOf(source, isBackwards) {
+    const { pattern, query } = source;
+    if (query) return new QueryView(source, isBackwards, this.#state, this.#pending);
+    if (pattern.endsWith("*")) return new PatternView(pattern, this.#pending);
+    return new KeyView(pattern, this.#pending);
+  }
+
+  /** Begin a new watch; returns a function that ends it. @param {Watch} watch */
   #add(watch) {
-    const { name, source } = watch;
     const ended = this.#ended;
-    this.#watches.add(watch);
-    if (ended) {
-      queueMicrotask(() => this.#watches.delete(watch) && watch.onError?.(ended));
-    } else {
-      this.#state.watch(name, { ...source });
-      this.notifySoon();
-    }
+    watch.serial = ++this.#lastSerial;
+    this.#start(watch);
+    if (ended) queueMicrotask(() => this.#stop(watch) && watch.onError?.(ended));
     return () => {
       clearTimeout(watch.timer);
       this.#refused.delete(watch);
-      if (!this.#watches.delete(watch)) return;
-      if (![...this.#watches].some((other) => other.name === name)) this.#state.unwatch(name);
+      this.#stop(watch);
     };
   }
 
-  /** Make the function that passes a key's or pattern's values to `callback`. It copies only changed
-   * ones.
-   * @param {string} pattern @param {Function} callback @returns {Watch["show"]} */
-  #showKeys(pattern, callback) {
-    /** @param {string} key */
-    const valueOf = (key) => cloneOf(this.#pending.valueOf(key));
-    if (!pattern.endsWith("*")) {
-      /** @type {any} */
-      let value;
-      return (changed) => {
-        if (changed.size || value === undefined) value = valueOf(pattern);
-        callback(value, changed);
-      };
-    }
-    /** @type {SortedKeys | undefined} */
-    let all;
-    return (changed) => {
-      const keys = all ? changed : this.#pending.keys().filter((key) => matches(pattern, key));
-      all ??= new SortedKeys();
-      callback(all.update(keys, valueOf), changed);
-    };
+  /** @param {Watch} watch */
+  #start(watch) {
+    this.#watches.add(watch);
+    this.#byName.add(watch.source.name, watch);
+    if (watch.hear) this.#listenerCount++;
+    if (this.#ended) return;
+    this.#state.watch({ ...watch.source });
+    // An equal watch may have loaded the result already.
+    this.#marked.add(watch);
+    this.notifySoon();
   }
 
-  /** Make the function that passes a live query's result to `callback`. It compares the result with
-   * the last one, so that a write which the node confirms as predicted is not a second change.
-   * @param {Watch} watch @param {boolean} isBackwards @param {Function} callback
-   * @returns {Watch["show"]} */
-  #showWindow(watch, isBackwards, callback) {
-    const { name, pattern, source } = watch;
-    /** The last result: the value of each key, and the count of each sub-prefix.
-     * @type {Map<string, any>} */
-    let rows = new Map();
-    /** The last order of the keys, or the last count. @type {string | number | undefined} */
-    let shape;
-    return (marked) => {
-      const window = /** @type {Window} */ (this.#state.windowOf(name));
-      const keys = this.#keysOf(window, source.query);
-      const before = rows;
-      const shapeBefore = shape;
-      const values = new Map();
-      const prefixes = new Map();
-      const changed = new Set(before.keys());
-      shape = window.count ?? keys.join(" ");
-      watch.isNotified &&= shape === shapeBefore;
-      rows = new Map();
-      for (const key of isBackwards ? keys.reverse() : keys) {
-        const count = window.prefixes.get(key);
-        const isSame = count ? before.get(key) === count : before.has(key) && !marked.has(key);
-        const value = isSame ? before.get(key) : cloneOf(count ?? this.#pending.valueOf(key));
-        if (isSame) changed.delete(key);
-        else changed.add(key);
-        rows.set(key, value);
-        (count ? prefixes : values).set(key, value);
-      }
-      const isOne = !pattern.endsWith("*");
-      callback(window.count ?? (isOne ? values.get(pattern) : values), changed, prefixes);
-    };
-  }
-
-  /** Return the keys and sub-prefixes of a live query's result in sort order, with the pending
-   * writes applied. Pending writes do not affect counts, which stay as the node sent them.
-   * @param {Window} window @param {any} query */
-  #keysOf({ keys, keySet, prefixes, count }, query) {
-    const { pattern, order_by, shallow, reverse, limit = MAX_IN_WINDOW } = query;
-    /** @param {string} key */
-    const stored = (key) => this.#state.known.get(key)?.value;
-    // A query result from the offline cache may list a key that another watch, with newer data,
-    // knows to be removed.
-    const present = keys.filter((key) => prefixes.has(key) || stored(key) !== undefined);
-    const written = this.#pending
-      .written()
-      .filter(
-        (key) => matches(pattern, key) && !(shallow && key.includes("/", pattern.length - 1)),
-      );
-    if (count !== undefined || !written.length) return present;
-    /** @param {string} key @param {any} value */
-    const place = (key, value) => {
-      // Place a sub-prefix without the query's bounds: it may sort before the lower bound even
-      // though its keys are within the bounds.
-      if (prefixes.has(key)) return placeOf({ pattern }, key, null);
-      const found = placeOf(query, key, value);
-      const fields = this.#state.fieldsOf(key);
-      const isByTime = order_by && [fields?.created, fields?.updated].includes(order_by);
-      // If the query sorts by a timestamp that the node fills in, sort a pending write after all
-      // confirmed keys, as the node will. With its predicted timestamp, the key would move whenever
-      // an earlier write was confirmed with a later timestamp.
-      const time = isByTime && fieldAt(value, order_by);
-      const isNew = isByTime && time !== fieldAt(stored(key), order_by);
-      return found && isNew && this.#pending.hasTime(key, time) ? `\xff${found}` : found;
-    };
-    /** @param {string} left @param {string} right */
-    const order = (left, right) => (reverse ? compare(right, left) : compare(left, right));
-    // If the result has reached its limit, the client does not know which keys follow the last one.
-    // So a new key that sorts after it is left out, and a listed key that moves past it stays at
-    // the end until the node sends the new result.
-    const last = keys[limit - 1];
-    const end = last && place(last, stored(last));
-    /** @type {[string, string][]} */
-    const placed = [];
-    for (const key of new Set([...present, ...written])) {
-      const at = place(key, this.#pending.valueOf(key));
-      if (at && (!end || keySet.has(key) || order(at, end) < 0)) placed.push([at, key]);
-    }
-    placed.sort(([left], [right]) => order(left, right));
-    return placed.slice(0, limit).map(([, key]) => key);
+  /** Stop a watch, and its subscription unless another watch shares it. Returns whether the watch
+   * was running. @param {Watch} watch */
+  #stop(watch) {
+    if (!this.#watches.delete(watch)) return false;
+    const { name } = watch.source;
+    this.#byName.delete(name, watch);
+    if (watch.hear) this.#listenerCount--;
+    if (!this.#byName.has(name)) this.#state.unwatch(name);
+    return true;
   }
 }

@@ -21,7 +21,6 @@ export type Head = Digest & {
     used: number;
 };
 export type Copy = {
-    name: string;
     source: Source;
     /**
      * The state at `position`.
@@ -32,6 +31,10 @@ export type Copy = {
      * When the watch was last saved or queued for saving.
      */
     time: number;
+    /**
+     * The keys that have changed since `position`.
+     */
+    touched: Set<string>;
     /**
      * The keys whose rows may differ from `entries`.
      */
@@ -83,15 +86,16 @@ export declare class Cache {
     constructor(context: Context);
     /** Load a new watch's cached keys from IndexedDB into the client's in-memory state, and save the
      * watch's changes from now on.
-     * @param {string} name @param {Source} source */
-    load(name: string, source: Source): Promise<void>;
+     * @param {Source} source */
+    load(source: Source): Promise<void>;
     /** Restore the cached values of the keys that the node did not send when it resumed a watch from
      * the cached log position. Those keys are unchanged on the node, but an overlapping watch may
      * have loaded other values for them.
      * @param {Source} source @param {Set<string>} received */
     confirm(source: Source, received: Set<string>): void;
-    /** Record that a key is changing, so that the next `commit` saves it. @param {string} key */
-    touch(key: string): void;
+    /** Record that a watch is changing, so that the next `commit` saves it.
+     * @param {Source} source @param {string} [key] the key that is changing, if any */
+    touch(source: Source, key?: string): void;
     /** Schedule the changed watches for saving, now that the client has all changes up to the log
      * position `position`. Watches that the node has not confirmed yet are skipped.
      * @param {string} position */

@@ -3,6 +3,10 @@ import type { Problem, Settings, Status } from "./nuntwist.js";
 import type { Login, Users } from "./users.js";
 export type ConnectionEvents = {
     /**
+     * A new socket has sent its login, which watches may follow.
+     */
+    onLoginSent: () => void;
+    /**
      * A new socket has logged in. The status becomes `online`
      * when the promise is fulfilled.
      */
@@ -96,6 +100,8 @@ export declare class Connection {
     get owner(): string | string[] | undefined;
     /** Whether a request that is sent now is certain to run as `user`. */
     get canRead(): boolean;
+    /** Whether a new socket waits for a login that is likely to succeed. */
+    get hasSentLogin(): boolean;
     get canWrite(): boolean;
     /** Whether the node has lost its engine, and keeps the socket and the watches meanwhile. */
     get isPaused(): boolean;
@@ -117,14 +123,16 @@ export declare class Connection {
     send(message: object): void;
     /** Send a request on the current socket only. If the socket is lost, the promise never
      * settles.
-     * @param {string} method @param {object} params @returns {Promise<any>} */
-    ask(method: string, params: object): Promise<any>;
+     * @param {string} method @param {object} params
+     * @param {(result: any) => void} [onResult] It is called before any later message is handled.
+     * @returns {Promise<any>} */
+    ask(method: string, params: object, onResult?: (result: any) => void): Promise<any>;
     /** Send an empty watch as a health check. A node whose data may be stale refuses it, which causes
      * a reconnect unless the session is paused.
-     * @returns {Promise<{position: string} | void>} */
-    probe(): Promise<{
+     * @param {(result: {position: string}) => void} [onResult] @returns {Promise<unknown>} */
+    probe(onResult?: (result: {
         position: string;
-    } | void>;
+    }) => void): Promise<unknown>;
     /** Drop the socket, and try the next URL after a back-off.
      * @param {number} [least] the minimum delay that the node has requested, in milliseconds
      * @param {Problem} [problem] why the attempt has failed, if its socket has opened

@@ -1,5 +1,6 @@
 import type { NuntwistError } from "./errors.js";
 import type { OnCallError, PagedList } from "./nuntwist.js";
+import type { CallResult } from "./state.js";
 import type { Watches } from "./watches.js";
 export type LoadedPage = {
     size: number;
@@ -12,6 +13,9 @@ export type LoadedPage = {
     stop?: () => void;
     scanned?: number;
     fromCache?: boolean;
+    latest: {
+        result?: CallResult;
+    };
     error?: NuntwistError;
 };
 /** The pages of one call of `watchPages`. */

@@ -1,6 +1,6 @@
 import type { Operation, Options } from "./nuntwist.js";
 import type { Requests } from "./requests.js";
-import type { State } from "./state.js";
+import type { NodeFields, State } from "./state.js";
 export type Timed = Operation & {
     time?: number;
     stamp?: number;
@@ -9,6 +9,13 @@ export type Overlay = {
     operations: Set<Timed>;
     increments: number;
     base: any;
+    last?: Timed;
+    prediction?: Prediction;
+};
+export type Prediction = {
+    value: any;
+    base: any;
+    fields?: NodeFields;
 };
 /** Computes the values that the application sees: the node's values with the pending writes
  * applied.
@@ -24,10 +31,10 @@ export declare class Pending {
     constructor(state: State, onChange: (count: number) => void);
     /** The value of a key with the pending writes; undefined if there is none. @param {string} key */
     valueOf(key: string): any;
-    /** The keys that may have a value. */
-    keys(): string[];
-    /** The keys that have pending writes. */
-    written(): string[];
+    /** The keys of a pattern that may have a value. @param {string} pattern */
+    keysOf(pattern: string): string[];
+    /** The keys of a pattern that have pending writes. @param {string} pattern */
+    written(pattern: string): string[];
     /** Whether no earlier operation on the same key is pending. @param {Operation} operation */
     isFirst(operation: Operation): boolean;
     /** Whether an increment of the same key is pending after this operation.
@@ -49,9 +56,9 @@ export declare class Pending {
      * @param {Timed[][]} writes */
     merge(writes: Timed[][]): void;
     /** Use the values just loaded from the offline cache as the base to which pending operations
-     * apply, for the keys that `isLoaded` selects.
-     * @param {(key: string) => boolean} isLoaded */
-    rebase(isLoaded: (key: string) => boolean): void;
+     * apply.
+     * @param {string[]} keys */
+    rebase(keys: string[]): void;
     /** Change a pending operation, without moving it in the queue. It must not be or become an
      * increment.
      * @param {Operation} operation @param {Partial<Operation>} fields */
@@ -61,13 +68,17 @@ export declare class Pending {
      */
     drop(write: Operation[], result?: any): void;
     /** Remember the value of a key that is about to change, if the key has pending writes. Returns
-     * whether it is remembered, in which case `takeChanged` reports any change.
+     * whether it is remembered, in which case `takeTouched` reports any change.
      * @param {string} key */
     touch(key: string): boolean;
     /** Return the keys that were touched since the last call, each with whether its value differs.
      * So a write that the node confirms as predicted is not reported as a second change.
-     * @returns {[string, boolean][]} */
-    takeChanged(): [string, boolean][];
+     * @returns {{key: string, value: any, hasChanged: boolean}[]} */
+    takeTouched(): {
+        key: string;
+        value: any;
+        hasChanged: boolean;
+    }[];
 }
 export type Queue = {
     last?: Promise<any>;

@@ -94,7 +94,7 @@ export declare class Requests {
      * @param {() => void} beforeSending Called first, to send what must precede the queued requests.
      * @param {(call: Call) => void} onCall Called before a call is queued. */
     constructor(connection: Connection, outbox: Outbox, beforeSending: () => void, onCall: (call: Call) => void);
-    /** Send a request, with retries. Its promise settles in the first `settle()` after the response.
+    /** Send a request, with retries. Its promise settles after `confirm` and `settle`.
      * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
     call(call: Call, signal?: AbortSignal): Promise<any>;
     /** Return the timestamp that orders a new call in the queue. */
@@ -121,10 +121,14 @@ export declare class Requests {
     notDone(id: number, pause?: number): void;
     /** Queue the requests in flight again, because their socket is lost. */
     lost(): void;
-    /** Settle the promises of the requests that have a response. */
+    /** Let the next `settle` include all responses so far. */
+    confirm(): void;
+    /** Settle the promises of the requests whose responses are confirmed. */
     settle(): void;
     /** Settle all promises, because no more responses will arrive. @param {NuntwistError} error */
     end(error: NuntwistError): void;
+    /** Whether a request waits that may change data. */
+    hasNonReads(): boolean;
     /** Whether a new write would queue behind writes that have waited for a connection. Those are at
      * the front of the queue, so only the first write is checked. */
     hasBacklog(): boolean | undefined;

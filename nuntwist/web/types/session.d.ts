@@ -89,6 +89,8 @@ export declare class Session {
      * read from asynchronous storage after the session started.
      * @param {Login} login */
     assume(login: Login): void;
+    /** Settle the promises of the requests whose effects the watches have shown. */
+    settle(): void;
     /** Send a write, and apply it optimistically until it has a response.
      * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
     submit(call: Call, signal?: AbortSignal): Promise<any>;

@@ -1,9 +1,11 @@
+import { KeyMap } from "./maps.js";
 import type { Cache } from "./cache.js";
 import type { Connection } from "./connection.js";
 import type { NuntwistError } from "./errors.js";
 export type Source = {
+    name: string;
     pattern: string;
-    query?: object;
+    query?: any;
     isCall?: boolean;
     id?: string;
     hasState: boolean;
@@ -11,6 +13,7 @@ export type Source = {
     fields?: NodeFields[];
     isLoading?: boolean;
     since?: string;
+    expected?: CallResult;
 };
 export type NodeFields = {
     template: string;
@@ -32,41 +35,59 @@ export type Window = {
     truncated?: boolean;
     result?: CallResult;
 };
+export type Changes = {
+    position?: string;
+    changes: any[];
+    windows?: any[];
+};
 export type StateEvents = {
     /**
-     * The entry of a key is about to change.
+     * The entry of a key is about to change
+     * for these subscriptions.
      */
-    onKey: (key: string) => void;
+    onKey: (key: string, sources: Source[]) => void;
     /**
-     * The keys or counts of a live query's result may
-     * have changed.
+     * A subscription has been loaded, or the keys or
+     * counts of its live query may have changed.
      */
-    onWindow: (window: Window) => void;
+    onSource: (source: Source) => void;
     /**
-     * A subscription's `fields` may be about to change.
+     * `covers` or `fieldsOf` is about to change for
+     * keys of a pattern.
      */
-    onFields: () => void;
+    onCoverage: (pattern: string) => void;
     /**
      * The node has refused a
      * subscription.
      */
     onRefusal: (name: string, error: NuntwistError) => void;
     /**
-     * A `watch` response has arrived, or the cache was read.
+     * A `watch` response has arrived.
      */
-    onFetched: () => void;
+    onResponse: () => void;
+    /**
+     * A subscription was looked up in the offline cache.
+     */
+    onCacheRead: () => void;
+    /**
+     * Whether writes wait that must precede the watches.
+     */
+    hasWrites: () => boolean;
 };
 /** @import { Cache } from "./cache.js" */
 /** @import { Connection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
-/** A subscription at the node: a key pattern, or a live query, whose result has an `id`. `hasState`
+/** A subscription at the node: a key pattern, or a live query, whose result has an `id`. Its `name`
+ * is the pattern, or the JSON text of the query. `hasState`
  * is false for a listener of published messages, which needs no stored values. `isKnown` says that
  * the initial state has arrived. `fields` is plain JSON, from the node's response to `watch`.
  * `isLoading` is true while the offline cache is read. `since` is the log position of the data
  * loaded from that cache, and is cleared when the node responds.
  * With `isCall`, `query` has the name and arguments of a query function, and `pattern` is empty.
- * @typedef {{pattern: string, query?: object, isCall?: boolean, id?: string, hasState: boolean,
- *   isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean, since?: string}} Source */
+ * `expected` is then its probable first result, which the node need not send again.
+ * @typedef {{name: string, pattern: string, query?: any, isCall?: boolean, id?: string,
+ *   hasState: boolean, isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean,
+ *   since?: string, expected?: CallResult}} Source */
 /** The fields that the node fills in for keys that match a template, in which `*` is any segment.
  * `initial` has their values for a new key. `created` and `updated` name the fields for times.
  * `settable` lists the fields in which the node keeps an owner or time that the client supplies.
@@ -80,28 +101,34 @@ export type StateEvents = {
  * function has a `result`, and no keys.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number, truncated?: boolean, result?: CallResult}} Window */
+/** A `changes` notification. @typedef {{position?: string, changes: any[], windows?: any[]}} Changes */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
- * @property {(key: string) => void} onKey The entry of a key is about to change.
- * @property {(window: Window) => void} onWindow The keys or counts of a live query's result may
- *   have changed.
- * @property {() => void} onFields A subscription's `fields` may be about to change.
+ * @property {(key: string, sources: Source[]) => void} onKey The entry of a key is about to change
+ *   for these subscriptions.
+ * @property {(source: Source) => void} onSource A subscription has been loaded, or the keys or
+ *   counts of its live query may have changed.
+ * @property {(pattern: string) => void} onCoverage `covers` or `fieldsOf` is about to change for
+ *   keys of a pattern.
  * @property {(name: string, error: NuntwistError) => void} onRefusal The node has refused a
  *   subscription.
- * @property {() => void} onFetched A `watch` response has arrived, or the cache was read. */
+ * @property {() => void} onResponse A `watch` response has arrived.
+ * @property {() => void} onCacheRead A subscription was looked up in the offline cache.
+ * @property {() => boolean} hasWrites Whether writes wait that must precede the watches. */
 /** The most keys that the result of a live query can have. */
 export declare const MAX_IN_WINDOW = 1000;
-/** A copy of the watched part of the database. It knows nothing of pending writes. */
+/** A copy of the watched part of the database. It knows nothing of pending writes.
+ *
+ * All subscriptions that the node has confirmed are at the same log position at all times, so the
+ * watches can be called at any moment. Changes wait in `#batch` until their position arrives. After
+ * a reconnect they also wait in `#deferred`, until the last subscription has resumed. */
 export declare class State {
     #private;
-    /** The entries of the watched keys. @type {Map<string, {value: any, version: string}>} */
-    known: Map<string, {
+    /** The entries of the watched keys. @type {KeyMap<{value: any, version: string}>} */
+    known: KeyMap<{
         value: any;
         version: string;
     }>;
-    /** Whether the node is in the middle of a batch of changes, so a transaction may be
-     * incomplete. */
-    isPartial: boolean;
     /** With `persist`, this is fulfilled when `cache` is set or cannot be used.
      * @type {Promise<void> | undefined} */
     opening: Promise<void> | undefined;
@@ -109,13 +136,19 @@ export declare class State {
     cache: Cache | undefined;
     /** @param {Connection} connection @param {StateEvents} events */
     constructor(connection: Connection, events: StateEvents);
-    /** Whether subscriptions are catching up after a reconnect. */
-    get isResuming(): boolean;
-    /** Whether this copy reflects all acknowledged writes. After a reconnect, a write can be
-     * acknowledged before its change notification arrives. */
+    /** Whether the node is in the middle of a batch of changes, none of which is applied yet. */
+    get isPartial(): boolean;
+    /** Whether this copy reflects all acknowledged writes, apart from an unfinished batch. After a
+     * reconnect, a write can be acknowledged before its change notification arrives. */
     get isCurrent(): boolean;
     /** Whether the initial data of a subscription has arrived. @param {string} name */
-    has(name: string): boolean | undefined;
+    has(name: string): boolean;
+    /** The subscriptions that have a key: its patterns, and the live queries that list it.
+     * @param {string} key */
+    holdersOf(key: string): Source[];
+    /** The subscriptions whose pattern matches a key, including those of live queries.
+     * @param {string} key */
+    matching(key: string): Source[];
     /** Whether the state has the value of a key, or knows that there is none. @param {string} key */
     covers(key: string): boolean;
     /** The fields that the node fills in for a key, if the response to a watch has listed any.
@@ -128,25 +161,29 @@ export declare class State {
     /** Return the current result of a live query.
      * @param {string} name the name of its subscription */
     windowOf(name: string): Window | undefined;
-    /** Subscribe, unless already subscribed. @param {string} name @param {Source} source */
-    watch(name: string, source: Source): Promise<void>;
+    /** Subscribe, unless already subscribed.
+     * @param {Source} source It must be a new object, so that a late response to an earlier
+     *   subscription cannot mark this one as loaded. */
+    watch(source: Source): Promise<void>;
     /** @param {string} name */
     unwatch(name: string): void;
-    /** Resubscribe on a new socket. Patterns that were loaded fetch only the changes they missed. */
+    /** Request the subscriptions that have waited, if that is possible now. Patterns that were loaded
+     * fetch only the changes that they have missed. */
+    requestWaiting(): void;
+    /** Subscribe on a new socket, and wait for the responses, also to the requests that were sent
+     * right behind its login. */
     resume(): Promise<void>;
-    /** Request the subscriptions that the node has refused during an outage. */
-    retryRefused(): void;
     /** Discard the incomplete data of a lost socket. */
     disconnect(): void;
     /** Forget all subscriptions, live query results and keys. */
     clear(): void;
     /** Handle a `changes` notification. Only the last one of a batch has a log position.
-     * @param {{position?: string, changes: any[], windows?: any[]}} params */
-    change({ position, changes, windows }: {
-        position?: string;
-        changes: any[];
-        windows?: any[];
-    }): void;
-    /** Change keys and the results of live queries. @param {any[]} changes @param {any[]} windows */
-    apply(changes: any[], windows: any[]): void;
+     * @param {Changes} message */
+    change(message: Changes): void;
+    /** Change keys and the results of live queries. @param {Changes} message */
+    apply({ changes, windows }: Changes): void;
+    /** Record that a subscription has its initial data, from the node or from the offline cache.
+     * @param {Source} source @param {string | undefined} id of its window
+     * @param {NodeFields[]} [fields] */
+    markLoaded(source: Source, id: string | undefined, fields?: NodeFields[]): void;
 }

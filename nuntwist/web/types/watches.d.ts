@@ -1,23 +1,46 @@
 import { NuntwistError } from "./errors.js";
 import type { OnCallError, OnError, OnResult, Query } from "./nuntwist.js";
 import type { Pending } from "./pending.js";
-import type { Source, State, Window } from "./state.js";
+import type { CallResult, Source, State } from "./state.js";
+import type { View } from "./views.js";
 export type Watch = {
-    name: string;
-    pattern: string;
+    /**
+     * Its subscription at the node, which equal watches share.
+     */
     source: Source;
+    /**
+     * The keys that have changed since it was last called.
+     */
     changed: Set<string>;
-    isNotified?: boolean;
-    isTouched?: boolean;
-    isShown?: boolean;
+    /**
+     * Watches are called in the order in which they began.
+     */
+    serial?: number;
+    view?: View;
+    /**
+     * Calls its callback, if the result has changed.
+     */
     show?: (changed: Set<string>) => void;
+    /**
+     * Empties its result, and restarts it.
+     */
     reset?: () => void;
+    /**
+     * The callback of a listener.
+     */
     hear?: Function;
     onError?: OnError;
+    /**
+     * The kind of the last reported error, until the node accepts it.
+     */
     refusal?: string;
+    /**
+     * Tries it again after it has exceeded a rate.
+     */
     timer?: ReturnType<typeof setTimeout>;
 };
-/** The watches and listeners of a client. */
+/** The watches and listeners of a client. A change marks the watches that it affects, and `notify`
+ * visits only these. */
 export declare class Watches {
     #private;
     /** The lists of `watchPages`. Their cursors belong to one user, so they restart with the session.
@@ -27,9 +50,11 @@ export declare class Watches {
         skipWait: () => void;
     }>;
     /** No watch may begin before the first `restart`.
-     * @param {() => void} onNotified Called when the watches have been notified of all received changes.
+     * @param {() => void} onNotified Called when the watches have been notified of all applied changes.
      */
     constructor(onNotified: () => void);
+    /** Whether there is a watch that is not a listener. */
+    get hasResults(): boolean;
     /** Empty all results, and watch again in a new session.
      * @param {State} state @param {Pending} pending */
     restart(state: State, pending: Pending): void;
@@ -41,8 +66,12 @@ export declare class Watches {
     watch(pattern: string, options: Query, callback: Function, onError?: OnError): () => void;
     /** Begin to watch the result of a query function; returns a function that ends the watch.
      * @param {string} functionName @param {object} args @param {OnResult<any>} callback
-     * @param {OnCallError} [onError] */
-    watchCall(functionName: string, args: object, callback: OnResult<any>, onError?: OnCallError): () => void;
+     * @param {OnCallError} [onError]
+     * @param {{result?: CallResult}} [latest] The watch keeps its latest result here. If it begins
+     *   with one, the node sends its first result only if that differs. */
+    watchCall(functionName: string, args: object, callback: OnResult<any>, onError?: OnCallError, latest?: {
+        result?: CallResult;
+    }): () => void;
     /** Begin to listen; returns a function that ends it.
      * @param {string} pattern @param {Function} hear @param {OnError} [onError] */
     listen(pattern: string, hear: Function, onError?: OnError): () => void;
@@ -53,20 +82,16 @@ export declare class Watches {
         value: any;
         from: string;
     }): void;
-    /** Note that a key has changed. @param {string} key */
-    markKey(key: string): void;
-    /** Note that the result of a live query may have changed. @param {Window} window */
-    markWindow(window: Window): void;
+    /** Note that a key has changed for some subscriptions.
+     * @param {string} key @param {Source[]} sources */
+    markKey(key: string, sources: Source[]): void;
+    /** Note that the result of a subscription may have changed. @param {Source} source */
+    markSource({ name }: Source): void;
     /** Call the watches before the next frame. */
     notifySoon(): void;
-    /** Call the watches now, if they wait for the next frame. */
-    notifyIfDue(): void;
-    /** Call the watches whose keys have changed, unless a watch is in the middle of loading. An
-     * unfinished batch of changes is not applied yet, so they show the last complete position.
-     * @param {boolean} [isTyping] Set during an `input` event. Only the watches of newly written keys
-     *   are then called, and they are called even during a load, because a keystroke that is not
-     *   shown would be overwritten by the next one. */
-    notify(isTyping?: boolean): void;
+    /** Call the loaded watches whose results have changed. They all show the last complete log
+     * position, with the pending writes applied. */
+    notify(): void;
     /** Call `onError` of the watches that the node has refused, unless the same kind of error was
      * already reported. A watch is retried after the next login, or after the wait of a rate limit,
      * if that can help. Otherwise it ends.

@@ -321,7 +321,8 @@ test("a client switches away from a node that is not current, and keeps its stat
   await online(db);
   const { calls } = seen;
   db.onstatus = (status) => statuses.push(status);
-  const refusals = [["login", true], ["watch", true], ["watch", undefined]];
+  // The first watch is sent right behind the refused login.
+  const refusals = [["login", true], ["watch", true], ["watch", true], ["watch", undefined]];
   intercept = ({ method }) => method === refusals[0]?.[0] && unavailable(refusals.shift()[1]);
   sent.length = 0;
   sockets[0].receive({ method: "ended", params: { patterns: ["stale/*"], reason: "no primary" } });
@@ -330,7 +331,7 @@ test("a client switches away from a node that is not current, and keeps its stat
   equal([refusals, statuses, seen.errors, seen.calls], [[], ["offline", "online"], [], calls]);
   equal(sockets.map(({ url }) => url.includes("localhost")), [false, true, false, true, false]);
   const positions = sent.filter(({ method }) => method === "watch").map(({ params }) => params.since);
-  equal([positions.length, new Set(positions).size, positions[0] !== ""], [3, 1, true]);
+  equal([positions.length, new Set(positions).size, positions[0] !== ""], [4, 1, true]);
   await open().set("stale/2", 2);
   await until(() => seen.state.size === 2);
 });

@@ -78,9 +78,9 @@ def test_each_javascript_test_script_passes_against_a_real_node(
         assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.parametrize("name", ["probing.test.mjs", "paging.test.mjs"])
+@pytest.mark.parametrize("name", ["probing", "paging", "notifying", "cost"])
 def test_the_javascript_tests_without_a_node_pass(name: str) -> None:
-    command = [str(NODE), "--test", str(Path(__file__).with_name(name))]
+    command = [str(NODE), "--test", str(Path(__file__).with_name(f"{name}.test.mjs"))]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stdout
 

@@ -123,7 +123,9 @@ class Play:
             case ["wait" | "sleep" as action, seconds]:
                 self._act(action, float(seconds))
             case ["←", name, rest]:
+                early = self._take_early_watches() if name == "in" else []
                 self._act("receive", {"jsonrpc": "2.0", **self._message(name, rest)})
+                self._events[:0] = early
             case ["→", name, rest]:
                 self._expect_request(name, *rest.split(" ", 1))
             case ["opens", node]:
@@ -138,6 +140,17 @@ class Play:
                 self._expect(name, verb, list(value.items()) if is_ordered else value)
             case _:
                 raise AssertionError("the script has no such line")
+
+    def _take_early_watches(self) -> list[Event]:
+        """Remove the watches that JavaScript has sent right behind its login, so that a script can
+        expect them after the response, where Python sends them."""
+        early = [
+            event
+            for event in self._events
+            if self._language == "js" and event[1] == "sends" and event[2]["method"] == "watch"
+        ]
+        self._events = [event for event in self._events if event not in early]
+        return early
 
     def _call(self, name: str, method: str, rest: str) -> None:
         arguments, arity = values(rest), ARITY.get(method, 2)
