@@ -1,9 +1,10 @@
 // Hooks for React. types/react.d.ts documents them, and docs/guide/react.md shows their use.
 
 import { useEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
+import { shareUnchanged } from "./structural-sharing.js";
 import { keepSubscribed, watchFileUrl } from "./watching.js";
 import { invalid, isAboutRights } from "../errors.js";
-import { checked, copyOf } from "../values.js";
+import { checked, cloneOf, copyOf } from "../values.js";
 
 /** @import { Subscribe } from "./watching.js" */
 /** @import { Database, PagedList } from "../types/nuntwist.js" */
@@ -15,6 +16,24 @@ import { checked, copyOf } from "../values.js";
  * @property {Record<string, unknown>} [args] The arguments of the last of those watches.
  * @property {{session: string | undefined, result: Watched}} [shown] The last rendered result.
  */
+
+/**
+ * What distinguishes the hooks.
+ * @typedef {object} HookOptions
+ * @property {boolean} [keepPreviousData]
+ * @property {(previous: any, next: any) => any} [share] Keeps the unchanged parts of `data`.
+ * @property {boolean} [isPrivate] Whether the result belongs to one hook, as loaded pages do.
+ */
+/**
+ * The mounted hooks that have the same arguments.
+ * @typedef {object} Group
+ * @property {number} size
+ * @property {{session: string, result: Watched}} [latest] The latest result of any of them.
+ * @property {boolean} [isAwaited] Whether another such hook was rendered, and is not mounted yet.
+ */
+
+/** The groups of each database, by their arguments. @type {WeakMap<Database, Map<string, Group>>} */
+const groups = new WeakMap();
 
 /** If this many consecutive watches get a result that is never rendered, the hook reports that its
  * arguments change in every render. */
@@ -85,19 +104,41 @@ function instabilityOf({ unseen, args: before = {} }, args) {
   return invalid(name ?? "options", "changes in every render: keep it in useState or useMemo");
 }
 
+/** Add a hook to its group; `leave` removes it. @param {Database} db @param {string} name */
+function joinGroup(db, name) {
+  const byName = groups.get(db) ?? new Map();
+  /** @type {Group} */
+  const group = byName.get(name) ?? { size: 0 };
+  groups.set(db, byName.set(name, group));
+  group.size++;
+  group.isAwaited = false;
+  function leave() {
+    group.size--;
+    if (!group.size) byName.delete(name);
+  }
+  return { group, leave };
+}
+
 /**
  * Make the store of one watch, in the form that `useSyncExternalStore` takes. The watch begins
  * only when React subscribes, so a render that React discards or runs on a server costs nothing.
+ * Until then, the store has the result of an equal hook, such as that of the previous route.
  * @param {Database | null | undefined} db
  * @param {Subscribe | undefined} start undefined to watch nothing
  * @param {string[][]} texts the name and the text of each argument @param {History} history
+ * @param {HookOptions} options
  */
-function watchStore(db, start, texts, history) {
+function watchStore(db, start, texts, history, { share, isPrivate }) {
   const isSkipped = !start;
   const args = { db, ...Object.fromEntries(texts) };
   const instability = isSkipped ? undefined : instabilityOf(history, args);
   /** @type {ReturnType<typeof keepSubscribed> | undefined} */
   let watch;
+  const groupName = isSkipped || isPrivate || instability ? undefined : JSON.stringify(texts);
+  /** @type {ReturnType<typeof joinGroup> | undefined} */
+  let membership;
+  /** The result of an equal hook from which `current` was made. @type {Watched | undefined} */
+  let inherited;
   let notify = () => {};
   let isSubscribed = false;
   let hasResult = false;
@@ -109,13 +150,28 @@ function watchStore(db, start, texts, history) {
       Object.assign(history, { unseen: history.unseen + 1, args });
     }
     current = { ...EMPTY, ...result, retry };
+    if (db && membership) membership.group.latest = { session: db.id, result: current };
     notify();
+  }
+
+  function read() {
+    if (!db || !groupName || membership || hasResult) return current;
+    const group = groups.get(db)?.get(groupName);
+    if (group) group.isAwaited = true;
+    const { session, result } = group?.latest ?? {};
+    const usable = session === db.id && !result?.loading && !result?.error ? result : undefined;
+    if (usable !== inherited) current = usable ? { ...usable, retry } : initial;
+    inherited = usable;
+    return current;
   }
 
   function begin() {
     if (!db || !start) return;
+    read();
+    if (groupName) membership = joinGroup(db, groupName);
     watch = keepSubscribed(db, start, {
-      tell: (data, _changed, prefixes, metadata) => show({ data, prefixes, ...metadata }),
+      tell: (data, _changed, prefixes, metadata) =>
+        show({ data: share ? share(current.data, data) : data, prefixes, ...metadata }),
       onError: (error) => show({ error }),
       onOtherUser: () => show({ loading: true }),
     });
@@ -142,7 +198,8 @@ function watchStore(db, start, texts, history) {
       isSubscribed = false;
       notify = () => {};
       // StrictMode subscribes again at once. A second watch would count against a function's rate.
-      if (isMounting) queueMicrotask(endIfUnused);
+      // An equal hook also subscribes at once if this commit mounts it, and takes over.
+      if (isMounting || membership?.group.isAwaited) queueMicrotask(endIfUnused);
       else endIfUnused();
     };
   }
@@ -151,12 +208,14 @@ function watchStore(db, start, texts, history) {
     if (isSubscribed) return;
     watch?.end();
     watch = undefined;
+    membership?.leave();
+    membership = undefined;
   }
 
   /** @type {Watched} */
   const initial = { ...EMPTY, error: instability, loading: !isSkipped && !instability, retry };
   let current = initial;
-  return { subscribe, instability, read: () => current, readOnServer: () => initial };
+  return { subscribe, instability, read, readOnServer: () => initial };
 }
 
 /**
@@ -175,7 +234,7 @@ export function useWatch(db, pattern, options) {
     pattern == null
       ? undefined
       : (db, tell, onError) => db.watch(pattern, /** @type {any} */ (query), tell, onError);
-  const result = useResult(db, start, texts, keepPreviousData);
+  const result = useResult(db, start, texts, { keepPreviousData });
   useWarning("useWatch", pattern, result.error);
   return result;
 }
@@ -202,7 +261,7 @@ export function useCall(db, name, args = {}, options) {
       );
     };
   }
-  const result = useResult(db, start, texts, keepPreviousData);
+  const result = useResult(db, start, texts, { keepPreviousData, share: shareUnchanged });
   useWarning("useCall", name, result.error);
   return result;
 }
@@ -228,13 +287,23 @@ export function usePages(db, name, args = {}, options) {
         (error, isSubscribed) => isAboutRights(error) && onError(error, isSubscribed),
       );
   }
-  const { data, error, retry } = useResult(db, start, texts);
+  const { data, error, retry } = useResult(db, start, texts, {
+    share: shareItems,
+    isPrivate: true,
+  });
   const list = /** @type {PagedList<unknown> | undefined} */ (data);
   useWarning("usePages", name, error ?? list?.error);
   return useMemo(() => {
     const status = error ? "failed" : "loading";
     return list ?? { items: [], status, error, fromCache: false, loadMore: retry };
   }, [list, error, retry]);
+}
+
+/** Keep the unchanged items of a list. They are copied first, because the client passes the items
+ * of an unchanged page again, and a component may have modified them.
+ * @param {PagedList<unknown> | undefined} previous @param {PagedList<unknown>} next */
+function shareItems(previous, next) {
+  return { ...next, items: shareUnchanged(previous?.items, cloneOf(next.items)) };
 }
 
 /** @param {Database | null | undefined} db @param {string | null | undefined} key */
@@ -267,16 +336,16 @@ function useWarning(hook, subject, error) {
 /**
  * Return the current result of a watch, which begins again when `db` or `texts` changes.
  * @param {Database | null | undefined} db @param {Subscribe | undefined} start
- * @param {string[][]} texts @param {boolean} [keepPreviousData]
+ * @param {string[][]} texts @param {HookOptions} [options]
  * @returns {Watched}
  */
-function useResult(db, start, texts, keepPreviousData) {
+function useResult(db, start, texts, options = {}) {
   const [history] = useState(() => /** @type {History} */ ({ unseen: 0 }));
   // An inline object is new in each render, so the arguments are compared by their content.
   const content = JSON.stringify([!start, texts]);
   // Make a new store when the arguments change, so that the old watch's data is never returned.
   // oxlint-disable-next-line react/exhaustive-deps
-  const store = useMemo(() => watchStore(db, start, texts, history), [db, content]);
+  const store = useMemo(() => watchStore(db, start, texts, history, options), [db, content]);
   const result = useSyncExternalStore(store.subscribe, store.read, store.readOnServer);
   // `db.id` changes with the database and the user. It keeps `keepPreviousData` from showing the
   // data of one database or user to another.
@@ -289,8 +358,8 @@ function useResult(db, start, texts, keepPreviousData) {
     // oxlint-disable-next-line react/exhaustive-deps
   }, [result]);
   const { shown } = history;
-  const showsPrevious = keepPreviousData && result.loading && shown && shown.session === session;
-  const previous = showsPrevious ? shown.result : undefined;
+  const showsPrevious = options.keepPreviousData && result.loading && shown?.session === session;
+  const previous = showsPrevious ? shown?.result : undefined;
   return useMemo(
     () =>
       previous ? { ...previous, error: undefined, loading: true, retry: result.retry } : result,

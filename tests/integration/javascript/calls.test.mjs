@@ -331,3 +331,64 @@ test("usePages loads more, and recovers from a refusal", async (t) => {
   await db.set(`members/hook/${db.user}`, true);
   await becomes("exhausted", 3);
 });
+
+/** Render a hook; returns an object whose `last` is the latest result. */
+function mount(t, useHook, ...args) {
+  const view = {};
+  const remember = (result) => void (view.last = result);
+  const root = createRoot(document.createElement("div"));
+  t.after(() => root.unmount());
+  flushSync(() => root.render(createElement(() => remember(useHook(...args)))));
+  return view;
+}
+
+for (const [useHook, args, rowsOf] of [
+  [useCall, { page: { size: 9 } }, ({ data }) => data?.items ?? []],
+  [usePages, {}, ({ items }) => items],
+]) {
+  test(`${useHook.name} keeps the rows that are unchanged and unmodified, also after an insertion`, async (t) => {
+    const room = useHook.name;
+    const { db, put } = await openHistory(t, room, 4);
+    const view = mount(t, useHook, db, "history", { room, ...args });
+    const shows = (texts) => until(() => rowsOf(view.last).map(({ text }) => text).join(" ") === texts);
+    await shows("3 2 1 0");
+    const before = [...rowsOf(view.last)];
+    before[1].text = "edited";
+    before[2].isSelected = undefined;
+    await db.transaction([
+      { key: `messages/${room}/4`, value: { at: 4, text: "4", author: "ann" } },
+      { op: "merge", key: `messages/${room}/2`, value: { text: "edited" } },
+    ]);
+    await shows("4 3 edited 1 0");
+    assert.deepEqual(rowsOf(view.last).map((row) => before.indexOf(row)), [-1, 0, -1, -1, 3]);
+    await put(5, 5);
+    await shows("5 4 3 edited 1 0");
+    assert.equal(rowsOf(view.last).at(-1), before[3]);
+  });
+}
+
+test("watchCall gives a fresh copy of each row", async (t) => {
+  const { db, put } = await openHistory(t, "fresh", 1);
+  const results = [];
+  db.watchCall("history", { room: "fresh", page: { size: 9 } }, ({ items }) => results.push(items));
+  await until(() => results.length === 1);
+  await put(1, 1);
+  await until(() => results.length === 2);
+  assert.notEqual(results[1][1], results[0][0]);
+});
+
+test("each page is downloaded once", async (t) => {
+  const { db } = await openHistory(t, "once", 10);
+  const downloads = [];
+  const parse = JSON.parse;
+  t.mock.method(JSON, "parse", (text) => {
+    const message = parse(text);
+    for (const { value } of message.params?.windows ?? []) if (value?.ids.length > 2) downloads.push(value.end);
+    return message;
+  });
+  let list;
+  t.after(db.watchPages("history", { room: "once" }, { size: 3 }, (next) => (list = next).loadMore()));
+  await until(() => list?.status === "exhausted");
+  await db.readCall("history", { room: "once", page: { size: 1 } });
+  assert.deepEqual([list.items.length, downloads.length], [10, 3]);
+});

@@ -388,3 +388,51 @@ test("a hook recovers when its permission is restored", async (t) => {
   assert.equal(db.watches.begun, begun);
   view.unmount();
 });
+
+test("a route that replaces another with the same watch keeps its result and its subscription", async (t) => {
+  const db = open(t);
+  await db.set("routes/1", "milk");
+  const send = t.mock.method(WebSocket.prototype, "send");
+  const methods = () => send.mock.calls.map((call) => JSON.parse(call.arguments[0]).method);
+  let results = [];
+  const Route = () => void results.push(useWatch(db, "routes/*"));
+  const root = createRoot(document.createElement("div"));
+  const show = (key) => {
+    results = [];
+    flushSync(() => root.render(createElement(StrictMode, null, createElement(Route, { key }))));
+  };
+  // At a change of user, this watch is emptied before that of the hook, and renders another route.
+  const stop = db.watch("routes/1", (value) => value ?? show("other user"));
+  show("list");
+  await until(() => results.at(-1).data);
+  for (const key of ["board", "calendar"]) {
+    // The second route comes when the first one is no longer new.
+    await db.get("routes/1");
+    show(key);
+    await db.set("routes/2", key);
+    await until(() => results.at(-1).data?.get("routes/2") === key);
+    assert.ok(results.every(({ loading, data }) => !loading && data.get("routes/1") === "milk"));
+  }
+  assert.deepEqual(methods().filter((method) => /watch/.test(method)), ["watch", "watch"]);
+  assert.equal(db.watches.open, 2);
+
+  db.signIn("board-token");
+  assert.deepEqual(withoutRetry(results[0]), LOADING);
+  stop();
+  await until(() => results.at(-1).data?.size === 2);
+  root.unmount();
+  assert.equal(db.watches.open, 0);
+});
+
+test("a write visits no hook that has its result", async (t) => {
+  const db = open(t);
+  const on = db.on;
+  let calls = 0;
+  db.on = (event, listener) => on(event, () => (calls++, listener()));
+  const view = mount(useWatch, db, "unrelated");
+  t.after(view.unmount);
+  await view.loaded();
+  calls = 0;
+  await db.set("visited", 1);
+  assert.equal(calls, 0);
+});

@@ -1,0 +1,71 @@
+// Keeps the identity of the unchanged parts of a query function's result, for `React.memo`.
+
+/** The JSON text that each object had when it was handed to the application.
+ * @type {WeakMap<object, string>} */
+const originalTexts = new WeakMap();
+
+/** @param {unknown} value @returns {value is Record<string, any>} */
+const isContainer = (value) => typeof value === "object" && value !== null;
+
+/** Whether any value has exactly the content of a JSON value.
+ * @param {any} value @param {any} json @returns {boolean} */
+function hasContent(value, json) {
+  if (!isContainer(json) || !isContainer(value)) return value === json;
+  const names = Object.keys(json);
+  return (
+    Object.getPrototypeOf(value) === Object.getPrototypeOf(json) &&
+    Object.keys(value).length === names.length &&
+    names.every((name) => hasContent(value[name], json[name]))
+  );
+}
+
+/** Group objects by their original text. `pop` returns the first one of a group.
+ * @param {unknown[]} values */
+function byOriginalText(values) {
+  /** @type {Map<string | undefined, object[]>} */
+  const groups = new Map();
+  for (const value of values.filter(isContainer).reverse()) {
+    const text = originalTexts.get(value);
+    const group = groups.get(text) ?? [];
+    group.push(value);
+    groups.set(text, group);
+  }
+  return groups;
+}
+
+/**
+ * Replace each object or array in a new result with an equal one from the previous result, at the
+ * same depth but in any place. One that the application has modified is never used, even if it now
+ * equals the new one, because a memoised component has rendered its old content.
+ * @template T
+ * @param {unknown} previous what the last call has returned
+ * @param {T} next a JSON value, which is changed in place
+ * @returns {T}
+ */
+export function shareUnchanged(previous, next) {
+  const root = { next };
+  /** The new objects whose fields are compared next. @type {Record<string, any>[]} */
+  let parents = [root];
+  let candidates = [previous];
+  // Go level by level, so that no part of a reused object is also used elsewhere.
+  while (parents.length) {
+    const unused = byOriginalText(candidates);
+    const changed = [];
+    for (const parent of parents) {
+      for (const [name, part] of Object.entries(parent)) {
+        if (!isContainer(part)) continue;
+        const text = JSON.stringify(part);
+        const equals = unused.get(text) ?? [];
+        if (hasContent(equals.at(-1), part)) {
+          parent[name] = equals.pop();
+        } else {
+          originalTexts.set(part, text);
+          changed.push(part);
+        }
+      }
+    }
+    candidates = [...unused.values()].flatMap((group) => group.reverse().flatMap(Object.values));
+    parents = changed;
+  }
+  return root.next;
+}
