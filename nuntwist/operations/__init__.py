@@ -10,7 +10,8 @@ operation declares ``sets_index`` or ``reads=False``.
 
 - ``writes/``             all writes of keys
 - ``reads``, ``watches``  keys, listings and subscriptions
-- ``wildcards`` refuses a ``*`` that would silently match nothing
+- ``wildcards``           refuses a ``*`` that would silently match nothing
+- ``prefix_mistakes``     warns of a pattern or a prefix that misses its key template
 - ``logins``              authenticates a session
 - ``visitors``            logs in anonymous and signed-in visitors, for ``logins``
 - ``connection``          write and read concerns, ``ping`` and ``help``

@@ -12,6 +12,7 @@ from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
+from nuntwist.client import mistakes
 from nuntwist.commit.journal import Journal
 from nuntwist.database.database import ALL_USERS, PERMISSION_PREFIX, RULES_KEY, is_secret
 from nuntwist.database.json_values import HIDDEN, check_length
@@ -20,6 +21,7 @@ from nuntwist.database.queries.listing import Listing
 from nuntwist.database.queries.query import MAX_IN_WINDOW, IndexQuery
 from nuntwist.database.ranges import NEXT
 from nuntwist.errors import KEY_IS_PATTERN, CommandError, ErrorKind
+from nuntwist.operations import prefix_mistakes
 from nuntwist.operations.common import depends_on_all, selected
 from nuntwist.operations.wildcards import refuse_inner_wildcard
 from nuntwist.protocol.calls.call import Needs, operation
@@ -110,6 +112,8 @@ class Reads:
         """Read or count the entries that match a query."""
         database = selected(session)
         now = self.clock.wall()
+        if mistakes.is_enabled():
+            prefix_mistakes.check_pattern(database, query.pattern)
         if not query.after:
             refuse_inner_wildcard(database, session.identity.policy, query.pattern)
         check_query(self.limits, session, query)

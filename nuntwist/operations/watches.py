@@ -18,6 +18,7 @@ from nuntwist.access.policy import Action
 from nuntwist.access.rules.definitions import KeyRule, ranges_of
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.base.limits import Limits
+from nuntwist.client import mistakes
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.database.json_values import check_length
 from nuntwist.database.queries.query import IndexQuery
@@ -30,6 +31,7 @@ from nuntwist.errors import (
     StorageUnavailable,
     shorten,
 )
+from nuntwist.operations import prefix_mistakes
 from nuntwist.operations.common import selected
 from nuntwist.operations.reads import ban_keys, check_pattern, check_query, has_had_rights
 from nuntwist.operations.wildcards import refuse_watched_wildcard
@@ -130,6 +132,8 @@ class Watches:
         self._check_current()
         policy = session.identity.policy
         for pattern in [wanted.pattern] if isinstance(wanted, IndexQuery) else wanted:
+            if mistakes.is_enabled():
+                prefix_mistakes.check_pattern(selected(session), pattern)
             refuse_watched_wildcard(selected(session), policy, pattern, resumes=bool(position))
         if isinstance(wanted, IndexQuery):
             check_query(self.limits, session, wanted)

@@ -8,5 +8,4 @@ Its writes are *staged*: they go to the writer as one request when the function 
 - ``staged_writes``   the writes of a context that are not applied yet
 - ``own_writes``      what the reads of that context see of those writes
 - ``node_fields``     the owner, the creation time and the file after several writes of one key
-- ``prefix_mistakes`` warns of a pattern or a prefix that misses its key template
 """

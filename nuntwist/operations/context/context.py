@@ -22,7 +22,7 @@ from nuntwist.database.queries.query import Selection
 from nuntwist.errors import NOT_MET, CommandError, Error, ErrorKind, UsageError
 from nuntwist.jobs import records
 from nuntwist.jobs.definitions import Job
-from nuntwist.operations.context import prefix_mistakes
+from nuntwist.operations import prefix_mistakes
 from nuntwist.operations.context.generated_keys import GENERATOR
 from nuntwist.operations.context.read_context import MAX_READS, ReadContext
 from nuntwist.operations.wildcards import misplaced_pattern

@@ -20,7 +20,7 @@ from nuntwist.client.watches import T
 from nuntwist.database.json_values import check_length, key_of, parsed, to_json
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import Error, ErrorKind, UsageError
-from nuntwist.operations.context import prefix_mistakes
+from nuntwist.operations import prefix_mistakes
 from nuntwist.operations.wildcards import misplaced_pattern, refuse_inner_wildcard
 from nuntwist.protocol.jsonrpc.queries import build_query, cursor_of
 

@@ -13,14 +13,12 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 
 from nuntwist.base.clock import IClock
-from nuntwist.client import mistakes
 from nuntwist.client.connection import GiveUp, Start, wait_for
 from nuntwist.client.errors import Closed, Invalid, error_of
 from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import PendingRequest, Reply
 from nuntwist.client.values import Body
 from nuntwist.errors import NOT_RUNNING, CommandError, Error
-from nuntwist.operations.context import prefix_mistakes
 from nuntwist.operations.in_process.local_backend import (
     CHUNK_TIMEOUT,
     LocalBackend,
@@ -209,9 +207,6 @@ class LocalDriver(LocalBackend):
 
         async def run_call(requests: LocalRequests) -> bytes:
             call = make(requests)
-            database = requests.catalogue.by_name.get(self._name)
-            if mistakes.is_enabled() and database is not None:
-                prefix_mistakes.check_call(database, call, self.now())
             result = await requests.run(self._name, call, self._charged_address, self._job_run)
             return result_of(call, result)
 

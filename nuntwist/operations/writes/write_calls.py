@@ -17,6 +17,7 @@ from nuntwist.access.rules.definitions import Rules
 from nuntwist.access.rules.requirements import count_removable
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.log_entry import STAMP
+from nuntwist.client import mistakes
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import (
     PERMISSION_PREFIX,
@@ -30,6 +31,7 @@ from nuntwist.database.lifetimes import StoredLifetime
 from nuntwist.database.ranges import matched_by
 from nuntwist.database.versions import ANY_VERSION
 from nuntwist.errors import DENIED, SORTING, CommandError, Error, ErrorKind, shorten
+from nuntwist.operations import prefix_mistakes
 from nuntwist.operations.common import Hashing, named, selected
 from nuntwist.operations.wildcards import misplaced_pattern, refuse_inner_wildcard
 from nuntwist.operations.writes.conventions import CONVENTIONS
@@ -70,7 +72,11 @@ class Writes:
     @operation(Needs.DATABASE, writes=True)
     def write(self, session: Session, write: Write) -> Written | Error:
         """Apply one write."""
-        return _pattern_error(session, write) or self._write(session, selected(session), write)
+        database = selected(session)
+        if mistakes.is_enabled() and write.kind == "set":
+            now_ms = round(self.writer.clock.wall() * 1000)
+            prefix_mistakes.check_added_key(database, write.key, now_ms)
+        return _pattern_error(session, write) or self._write(session, database, write)
 
     @operation(Needs.DATABASE, writes=True)
     def transaction(self, session: Session, transaction: Transaction) -> Written | Error:
@@ -88,6 +94,8 @@ class Writes:
             The number is null if the session may not list all keys of the pattern.
         """
         database = selected(session)
+        if mistakes.is_enabled():
+            prefix_mistakes.check_pattern(database, pattern)
         refuse_inner_wildcard(database, session.identity.policy, pattern, Action.REMOVE)
         ranges = matched_by(pattern)
         if isinstance(policy := session.identity.policy, VisitorPolicy):

@@ -1,4 +1,4 @@
-"""Functions that use a name as if it were a table, or ask their context for a file."""
+"""Patterns and prefixes that miss a key template, and functions that ask a context for a file."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 
 from nuntwist.app import App, PageRequest, Response
 from nuntwist.client import mistakes
+from nuntwist.client.connection import format_key
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.routes import Client
 from tests.support.memory_nodes.rules import Site
@@ -90,6 +91,80 @@ def test_an_incomplete_prefix_is_reported_once(kind: str, prefix: str, remedy: s
     assert f'write the prefix as "{remedy}"' in report
 
 
+@pytest.mark.parametrize("kind", ["query", *WRITING_KINDS])
+@pytest.mark.parametrize(
+    ("pattern", "template", "remedy"),
+    [
+        ("posts/{id}", "posts/{id}", "posts/*"),
+        ("posts/{secret}*", "posts/{id}", "posts/*"),
+        ("messages/{room}/*", "messages/{room}/{id}", "messages/*"),
+        ("messages/secret/{id}", "messages/{room}/{id}", "messages/{room}/*"),
+    ],
+)
+def test_a_variable_in_a_pattern_is_reported_once(
+    kind: str, pattern: str, template: str, remedy: str
+) -> None:
+    (report,) = reports_of(kind, lambda db: db.query(pattern))
+    assert f'a variable of "{template}"' in report
+    assert report.endswith(f'or write "{remedy}"')
+    assert "secret" not in report
+
+
+@pytest.mark.parametrize("kind", WRITING_KINDS)
+def test_a_variable_in_a_prefix_is_reported_once(kind: str) -> None:
+    (report,) = reports_of(kind, lambda db: db.add("messages/{secret}/", 1))
+    assert report.endswith('"messages/{room}/", with the final slash and a value for each variable')
+
+
+def added_key(site: Site, prefix: str) -> str:
+    return format_key(prefix, round(site.node.clock.wall() * 1000), 0)
+
+
+def reports_of_client(site: Site, is_visitor: bool, method: str, **params: Any) -> list[str]:
+    """Send a request twice, and return the reports."""
+    client = site.visitor("ann") if is_visitor else site.back_end
+    with mistakes.collected() as reports:
+        for _ in range(2):
+            client.call(method, **params)
+    return reports
+
+
+@pytest.mark.parametrize("is_visitor", [False, True])
+@pytest.mark.parametrize("pattern", ["posts", "posts/{id}"])
+def test_the_pattern_of_a_client_is_reported_once(is_visitor: bool, pattern: str) -> None:
+    site = Site(RULES)
+    requests: list[tuple[str, dict[str, Any]]] = [
+        ("get", {"pattern": pattern}),
+        ("get", {"pattern": pattern, "count": True}),
+        ("watch", {"patterns": ["posts/*", pattern]}),
+        ("watch", {"query": {"pattern": pattern, "limit": 5}}),
+        ("remove", {"pattern": pattern}),
+    ]
+    for method, params in requests:
+        (report,) = reports_of_client(site, is_visitor, method, **params)
+        assert report.endswith('write "posts/*"')
+
+
+@pytest.mark.parametrize("is_visitor", [False, True])
+def test_the_prefix_of_a_client_is_reported_once(is_visitor: bool) -> None:
+    site = Site(RULES)
+    (report,) = reports_of_client(site, is_visitor, "set", key=added_key(site, "posts"), value=1)
+    assert 'write the prefix as "posts/"' in report
+
+
+def test_a_watch_that_ends_in_a_slash_is_reported() -> None:
+    (report,) = reports_of_client(Site(RULES), False, "watch", patterns=["posts/"])
+    assert report.endswith('write "posts/*"')
+
+
+def test_a_watch_of_a_key_or_of_stored_keys_is_not_reported() -> None:
+    site = Site(RULES)
+    site.set({"posts": 1, "messages/{room}/1": 1})
+    assert site.back_end.call("get", pattern="*", count=True)["count"] == 2
+    patterns = ["posts/1", "settings", "drafts/{id}", "posts", "messages/{room}/*"]
+    assert reports_of_client(site, False, "watch", patterns=patterns) == []
+
+
 @pytest.mark.parametrize("kind", WRITING_KINDS)
 def test_deliberate_calls_are_not_reported(kind: str) -> None:
     def body(db: Any) -> None:
@@ -107,6 +182,10 @@ def test_production_reports_nothing(caplog: pytest.LogCaptureFixture) -> None:
     mistakes.mark_drop()
     site = site_with(lambda context: (context.query("posts"), context.add("posts", 1)))
     assert site.admin.call("call", name="transaction") == {"value": None}
+    site.back_end.call("get", pattern="posts")
+    site.back_end.call("watch", patterns=["posts"])
+    site.back_end.call("remove", pattern="posts")
+    site.back_end.call("set", key=added_key(site, "posts"), value=1)
     assert caplog.messages == []
 
 
