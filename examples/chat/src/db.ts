@@ -13,6 +13,9 @@ export const accounts = import.meta.env.VITE_ACCOUNTS ? new Accounts<Schema>(set
 export const { getToken } = accounts ?? window;
 export const db = accounts?.db ?? connect<Schema>({ ...settings, getToken });
 
+// Reload the page after an edit of this file. A hot update would leave the old connection open.
+import.meta.hot?.accept(() => location.reload());
+
 export type MessageKey = `messages/${string}/${string}/${string}`;
 export type Message = Schema["queries"]["history"]["returns"]["items"][number];
 

@@ -32,6 +32,20 @@ from tests.support.processes.dev import Dev
 from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
+RECORD_SOCKETS = """window.sockets = [];
+window.WebSocket = class extends WebSocket {
+  constructor(...parameters) {
+    super(...parameters);
+    sockets.push(this);
+  }
+};"""
+HAS_ONE_CONNECTION = """(title) => {
+  const open = sockets.filter(({ readyState }) => readyState === WebSocket.OPEN);
+  const hearsEdits = open.some(({ protocol }) => protocol === "vite-hmr");
+  const toNode = open.filter(({ url }) => url.includes("/v1/"));
+  return document.title === title && hearsEdits && toNode.length === 1;
+}"""
+
 
 def test_the_package_has_the_files_that_npm_would_pack(tmp_path: Path) -> None:
     install(ROOT)
@@ -69,6 +83,9 @@ def test_the_template_compiles_and_runs(browser: Any, tmp_path: Path) -> None:
         writer.get_by_role("button", name="Roll the die").click()
         expect(reader.get_by_role("listitem")).to_have_text("milk")
         expect(reader.get_by_label("The die")).not_to_have_text("?")
+    with Dev(project) as dev, browser.new_page() as page:
+        page.goto(vite_url(dev))
+        expect_no_leak_after_edits(page, project)
 
 
 def expect_one_explanation(page: Any, url: str, **response: Any) -> None:
@@ -83,13 +100,31 @@ def expect_one_explanation(page: Any, url: str, **response: Any) -> None:
     assert "add [auth.accounts] to rules.toml" in explanation
 
 
+def expect_no_leak_after_edits(page: Any, project: Path) -> None:
+    """Edit db.ts and a module that it imports, and expect one open connection after each edit."""
+    page.add_init_script(RECORD_SOCKETS)
+    page.reload()
+    page.wait_for_function(HAS_ONE_CONNECTION, arg=page.title())
+    imported = project / "src/title.ts"
+    imported.write_text('export const title = "first edit";')
+    with (project / "src/db.ts").open("a") as source:
+        source.write('import { title } from "./title";db.ready.then(() => document.title = title);')
+    page.wait_for_function(HAS_ONE_CONNECTION, arg="first edit")
+    imported.write_text('export const title = "second edit";')
+    page.wait_for_function(HAS_ONE_CONNECTION, arg="second edit")
+
+
+def vite_url(dev: Dev) -> str:
+    dev.wait_for(r"Local.*\n")
+    uncolored = re.sub(r"\x1b\[\d+m", "", dev.printed())
+    return str(re.findall(r"Local: +(\S+)", uncolored)[0])
+
+
 def test_the_template_with_accounts_runs_on_vite(browser: Any, tmp_path: Path) -> None:
     project = tmp_path / "project"
     build(project, "--accounts")
     with Dev(project) as dev:
-        dev.wait_for(r"Local.*\n")
-        uncolored = re.sub(r"\x1b\[\d+m", "", dev.printed())
-        vite = re.findall(r"Local: +(\S+)", uncolored)[0]
+        vite = vite_url(dev)
         with guest_page(browser, vite) as ann, guest_page(browser, vite) as ben:
             share_a_note(ann, ben, printed_codes(dev))
             for response in ({"status": 404}, {"body": "<p>", "content_type": "text/html"}):
@@ -106,6 +141,7 @@ def test_the_template_with_accounts_runs_on_vite(browser: Any, tmp_path: Path) -
                 expect(limited.get_by_role("status")).to_be_empty()
             assert "Refused" not in dev.printed()
             leave(ann, ben)
+            expect_no_leak_after_edits(ann, project)
 
 
 def test_a_phone_signs_in_but_gets_no_secret(browser: Any, tmp_path: Path) -> None:
