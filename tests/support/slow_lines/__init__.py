@@ -1,1 +1,5 @@
-"""A page behind a real token bucket: ``scene`` runs it, and ``page.js`` is its code."""
+"""Pages on slow lines.
+
+- ``scene``        runs a page behind a real token bucket; ``page.js`` is the page's code
+- ``round_trips``  counts the round trips that a page waits for
+"""
