@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 from contextlib import suppress
 
@@ -9,6 +10,7 @@ import pytest
 
 from nuntwist import client
 from nuntwist.client import Message, state
+from nuntwist.operations.watches import MAX_VISITOR_PATTERNS
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.json_node import node
 from tests.support.memory_nodes.memory_client import MemoryDatabase
@@ -51,6 +53,19 @@ def test_a_watch_resumes_from_a_stored_position(db: MemoryDatabase, other: Memor
     assert (dict(cards), cards.changed, cards.reset) == ({"c/1": 10}, {"c/1", "c/2"}, False)
     cards = other.watch("c/*", since="one that no node knows").next()
     assert (dict(cards), cards.reset) == ({"c/1": 10, "c/3": 3}, True)
+
+
+def test_many_watches_resume_in_requests_that_a_visitor_may_make(db: MemoryDatabase) -> None:
+    watches = [db.watch(f"c/{number}") for number in range(2 * MAX_VISITOR_PATTERNS + 1)]
+    for watch in watches:
+        watch.next()
+    db.driver.cut()
+    db.driver.is_cut = False
+    db.driver.sent.clear()
+    db.get("c/0")
+    requests = [json.loads(text) for text in db.driver.sent if b'"patterns"' in text]
+    sizes = [len(request["params"]["patterns"]) for request in requests]
+    assert sizes == [MAX_VISITOR_PATTERNS, MAX_VISITOR_PATTERNS, 1]
 
 
 def test_too_many_unread_removals_end_a_resumed_watch(
