@@ -211,13 +211,13 @@ export class Cache {
     clearInterval(timer);
     if (!stored || !this.#copies.has(source) || this.#isClosed) return;
     Object.assign(copy, stored);
-    source.since = copy.position;
+    source.cachedAt = copy.position;
     // If another watch covers the same key and has newer data, keep that value and ignore the
     // cached one.
     /** @param {Source} other */
     const isNewer = (other) => {
       const time = this.#copies.get(other)?.time ?? 0;
-      return other.hasState && other.isKnown && (!other.since || time > copy.time);
+      return other.hasState && other.isLoaded && (!other.cachedAt || time > copy.time);
     };
     /** @param {string} key */
     const isFree = (key) => !state.holdersOf(key).some(isNewer);
@@ -235,7 +235,7 @@ export class Cache {
    * @param {Source} source @param {Set<string>} received */
   confirm(source, received) {
     const copy = this.#copies.get(source);
-    if (!copy || !source.since) return;
+    if (!copy || !source.cachedAt) return;
     const changes = this.#changesOf(copy, (key) => !received.has(key));
     this.#context.state.apply({ changes });
   }
@@ -258,7 +258,7 @@ export class Cache {
     const copies = isRefresh ? this.#copies.values() : this.#touched;
     for (const copy of this.#isClosed ? [] : copies) {
       const { source, isDropped, isLive } = copy;
-      if (!this.#copies.has(source) || !source.isKnown || source.since || isDropped) continue;
+      if (!this.#copies.has(source) || !source.isLoaded || source.cachedAt || isDropped) continue;
       const isDue = isRefresh || !isLive;
       this.#follow(copy);
       copy.position = position;

@@ -7,17 +7,20 @@ import { levelsOf } from "./values.js";
 /** @import { Cache } from "./cache.js" */
 /** @import { Connection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
-/** A subscription at the node: a key pattern, or a live query, whose result has an `id`. Its `name`
- * is the pattern, or the JSON text of the query. `hasState`
- * is false for a listener of published messages, which needs no stored values. `isKnown` says that
- * the initial state has arrived. `fields` is plain JSON, from the node's response to `watch`.
- * `isLoading` is true while the offline cache is read. `since` is the log position of the data
- * loaded from that cache, and is cleared when the node responds.
- * With `isCall`, `query` has the name and arguments of a query function, and `pattern` is empty.
- * `expected` is then its probable first result, which the node need not send again.
- * @typedef {{name: string, pattern: string, query?: any, isCall?: boolean, id?: string,
- *   hasState: boolean, isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean,
- *   since?: string, expected?: CallResult}} Source */
+/** A subscription at the node: a key pattern, a live query or a query function.
+ * @typedef {object} Source
+ * @property {string} name Equal subscriptions have the same name. That of a pattern is the pattern.
+ * @property {string} pattern It is empty for a query function.
+ * @property {any} [query] The parameters of a live query, or a function's name and arguments.
+ * @property {boolean} [isCall] Whether it is a query function.
+ * @property {boolean} hasState False for a listener of messages, which needs no stored values.
+ * @property {boolean} [isLoaded] Whether it has its initial data, from the node or the cache.
+ * @property {string} [id] The id of its window, once it is loaded.
+ * @property {NodeFields[]} [fields] From the node's response to `watch`.
+ * @property {boolean} [isReadingCache]
+ * @property {string} [cachedAt] The log position of its data from the cache, until the node responds.
+ * @property {CallResult} [expected] A function's probable first result, which the node need not
+ *   send again. */
 /** The fields that the node fills in for keys that match a template, in which `*` is any segment.
  * `initial` has their values for a new key. `created` and `updated` name the fields for times.
  * `settable` lists the fields in which the node keeps an owner or time that the client supplies.
@@ -94,7 +97,7 @@ export class State {
   #windowIds = new MultiMap();
   /** Keys to evict unless a watch still needs them. @type {Set<string>} */
   #spareKeys = new Set();
-  /** The ids of such windows. @type {Set<string>} */
+  /** The ids of windows to evict unless a watch still needs them. @type {Set<string>} */
   #spareWindows = new Set();
   /** The log position up to which all changes are applied. A reconnect resumes from it. */
   #position = "";
@@ -129,7 +132,7 @@ export class State {
 
   /** Whether the initial data of a subscription has arrived. @param {string} name */
   has(name) {
-    return !!this.#sources.get(name)?.isKnown;
+    return !!this.#sources.get(name)?.isLoaded;
   }
 
   /** The subscriptions that have a key: its patterns, and the live queries that list it.
@@ -149,8 +152,8 @@ export class State {
   /** Whether the state has the value of a key, or knows that there is none. @param {string} key */
   covers(key) {
     /** @param {Source} source */
-    const hasAllKeys = ({ name, query, hasState, isKnown }) => {
-      if (!hasState || !isKnown) return false;
+    const hasAllKeys = ({ name, query, hasState, isLoaded }) => {
+      if (!hasState || !isLoaded) return false;
       if (!query) return true;
       const { limit = MAX_IN_WINDOW } = query;
       const isFull = (this.windowOf(name)?.keys.length ?? limit) >= limit;
@@ -176,7 +179,7 @@ export class State {
 
   /** Whether a result is from the cache, and not confirmed yet. @param {string} name */
   isCached(name) {
-    return !!this.#sources.get(name)?.since;
+    return !!this.#sources.get(name)?.cachedAt;
   }
 
   /** Return the current result of a live query.
@@ -195,10 +198,10 @@ export class State {
     this.#sources.set(source.name, source);
     (source.query ? this.#queries : this.#patterns).add(source);
     if (this.opening && source.hasState) {
-      source.isLoading = true;
+      source.isReadingCache = true;
       await this.opening;
       if (this.#isActive(source)) await this.cache?.load(source);
-      source.isLoading = false;
+      source.isReadingCache = false;
       this.#events.onCacheRead();
     }
     this.#request([source]);
@@ -212,7 +215,7 @@ export class State {
     this.#remove(source);
     for (const key of query ? [] : this.known.keysOf(name)) this.#spareKeys.add(key);
     this.#evict();
-    const isRequested = !this.#unrequested.delete(source) && !source.isLoading;
+    const isRequested = !this.#unrequested.delete(source) && !source.isReadingCache;
     if (!isRequested && !this.#connection.isReady) return;
     const params = query ? { [isCall ? "call" : "query"]: query } : { patterns: [name] };
     this.#connection.ask("unwatch", params).catch(() => {});
@@ -241,7 +244,7 @@ export class State {
     this.requestWaiting();
     // A node that is cut off from its replica set refuses watches. If there are no subscriptions,
     // send an empty `watch` request to detect that.
-    const hasRequests = [...this.#sources.values()].some(({ isLoading }) => !isLoading);
+    const hasRequests = [...this.#sources.values()].some(({ isReadingCache }) => !isReadingCache);
     await (hasRequests ? Promise.all(this.#arriving.values()) : this.#connection.probe());
   }
 
@@ -252,9 +255,9 @@ export class State {
     this.#deferred = [];
     this.#arriving.clear();
     const sources = [...this.#sources.values()];
-    this.#unrequested = new Set(sources.filter(({ isLoading }) => !isLoading));
-    const isConfirmed = (/** @type {Source} */ { hasState, isKnown, since }) =>
-      hasState && isKnown && !since;
+    this.#unrequested = new Set(sources.filter(({ isReadingCache }) => !isReadingCache));
+    const isConfirmed = (/** @type {Source} */ { hasState, isLoaded, cachedAt }) =>
+      hasState && isLoaded && !cachedAt;
     this.#outdated = new Set(sources.filter(isConfirmed));
   }
 
@@ -297,7 +300,7 @@ export class State {
     this.#events.onCoverage(hasNewFields ? "*" : source.pattern);
     this.#unload(source);
     // Each subscription adds objects of its own, although several may share one response.
-    Object.assign(source, { isKnown: true, id, fields: fields.map((given) => ({ ...given })) });
+    Object.assign(source, { isLoaded: true, id, fields: fields.map((given) => ({ ...given })) });
     if (id) this.#byWindow.add(id, source);
     for (const added of source.fields ?? []) this.#fields.add(added.template, added);
     this.#markSource(source);
@@ -360,7 +363,7 @@ export class State {
   /** Send a `watch` request, and handle its response.
    * @param {Source[]} sources @param {string} since */
   async #fetch(sources, since) {
-    const [{ name, pattern, query, isCall, hasState, since: stored, expected }] = sources;
+    const [{ name, pattern, query, isCall, hasState, cachedAt, expected }] = sources;
     const result = expected ?? this.windowOf(name)?.result;
     const isEarly = !this.#connection.isReady;
     try {
@@ -368,11 +371,11 @@ export class State {
         // A listener needs no keys, so fetch the current position first and watch from there.
         since = (await this.#connection.ask("watch", { patterns: [] })).position;
       }
-      const patterns = sources.map((source) => source.name).filter((key) => this.#sources.has(key));
+      const patterns = sources.map((source) => source.name).filter((its) => this.#sources.has(its));
       const params = {
         ...(query ? { [isCall ? "call" : "query"]: query } : { patterns }),
         digest: result?.digest,
-        since: stored ?? since,
+        since: cachedAt ?? since,
       };
       await this.#connection.ask("watch", params, (response) =>
         this.#accept(sources, response, result),
@@ -401,7 +404,7 @@ export class State {
           if (!received.has(key)) this.#put({ key, removed: true });
         }
         this.markLoaded(source, window, fields);
-        source.since = undefined;
+        source.cachedAt = undefined;
         source.expected = undefined;
       }
     });

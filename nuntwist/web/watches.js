@@ -24,7 +24,7 @@ import { KeyView, PatternView, QueryView } from "./views.js";
  * @property {ReturnType<typeof setTimeout>} [timer] Tries it again after it has exceeded a rate. */
 
 /** Background tabs get no animation frames, so their watches are called after this time. */
-const FRAME_MS = 100;
+const NO_FRAME_MS = 100;
 
 /** The parameters of a query for the server; undefined if the options ask for all keys. Equal
  * queries have the same JSON text, so that they share one subscription.
@@ -127,7 +127,7 @@ export class Watches {
     /** The last result, if one was shown. @type {[any] | undefined} */
     let shown;
     /** The JSON text of the metadata of the last result. */
-    let noted = "";
+    let lastMetadata = "";
     let hasWarned = false;
     /** @param {any} result */
     const keysOf = (result) =>
@@ -151,10 +151,10 @@ export class Watches {
           'pass "last" or "limit", or watch the pattern without options',
         );
       }
-      const before = noted;
-      noted = JSON.stringify([pending, fromCache, truncated]);
+      const before = lastMetadata;
+      lastMetadata = JSON.stringify([pending, fromCache, truncated]);
       // If only the metadata has changed, skip a callback that does not declare that parameter.
-      const hasNewMetadata = callback.length > 3 && noted !== before;
+      const hasNewMetadata = callback.length > 3 && lastMetadata !== before;
       if (shown && !changed.size && !isReordered && !hasNewMetadata) return;
       // The first result reports all keys as changed, even those that another watch had loaded.
       if (!shown) changed = keysOf(result);
@@ -265,13 +265,13 @@ export class Watches {
     for (const watch of this.#byName.get(name)) this.#marked.add(watch);
   }
 
-  /** Call the watches before the next frame. */
+  /** Call the watches before the next frame, or in a microtask if the host has no frames. */
   notifySoon() {
     if (this.#cancelFrame) return;
     const notify = () => this.#cancelFrame === cancel && this.notify();
     const hasFrames = !!globalThis.requestAnimationFrame;
     const frame = hasFrames ? requestAnimationFrame(notify) : 0;
-    const timer = hasFrames ? setTimeout(notify, FRAME_MS) : undefined;
+    const timer = hasFrames ? setTimeout(notify, NO_FRAME_MS) : undefined;
     const cancel = () => {
       globalThis.cancelAnimationFrame?.(frame);
       clearTimeout(timer);

@@ -154,6 +154,8 @@ function watchStore(db, start, texts, history, { share, isPrivate }) {
     notify();
   }
 
+  /** Return the result. Before the watch begins, take it from the group, and tell the group to keep
+   * its subscription for this hook. */
   function read() {
     if (!db || !groupName || membership || hasResult) return current;
     const group = groups.get(db)?.get(groupName);
@@ -165,13 +167,20 @@ function watchStore(db, start, texts, history, { share, isPrivate }) {
     return current;
   }
 
+  /** The current data, unless it belongs to an equal hook that is still mounted. */
+  function ownData() {
+    const isShared = !hasResult && (membership?.group.size ?? 0) > 1;
+    return isShared ? undefined : current.data;
+  }
+
   function begin() {
     if (!db || !start) return;
-    read();
+    // The group may have a newer result than at the render, or the user may have changed.
+    current = read();
     if (groupName) membership = joinGroup(db, groupName);
     watch = keepSubscribed(db, start, {
       tell: (data, _changed, prefixes, metadata) =>
-        show({ data: share ? share(current.data, data) : data, prefixes, ...metadata }),
+        show({ data: share ? share(ownData(), data) : data, prefixes, ...metadata }),
       onError: (error) => show({ error }),
       onOtherUser: () => show({ loading: true }),
     });

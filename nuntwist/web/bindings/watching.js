@@ -1,4 +1,5 @@
 // What the bindings for React, TanStack DB and Yjs share: a watch that recovers from a refusal.
+// This file also has the watch of a file's URL, for `useFileUrl`.
 
 /** @import { Database, NuntwistError, Tell } from "../types/nuntwist.js" */
 

@@ -3,16 +3,47 @@ import type { Cache } from "./cache.js";
 import type { Connection } from "./connection.js";
 import type { NuntwistError } from "./errors.js";
 export type Source = {
+    /**
+     * Equal subscriptions have the same name. That of a pattern is the pattern.
+     */
     name: string;
+    /**
+     * It is empty for a query function.
+     */
     pattern: string;
+    /**
+     * The parameters of a live query, or a function's name and arguments.
+     */
     query?: any;
+    /**
+     * Whether it is a query function.
+     */
     isCall?: boolean;
-    id?: string;
+    /**
+     * False for a listener of messages, which needs no stored values.
+     */
     hasState: boolean;
-    isKnown?: boolean;
+    /**
+     * Whether it has its initial data, from the node or the cache.
+     */
+    isLoaded?: boolean;
+    /**
+     * The id of its window, once it is loaded.
+     */
+    id?: string;
+    /**
+     * From the node's response to `watch`.
+     */
     fields?: NodeFields[];
-    isLoading?: boolean;
-    since?: string;
+    isReadingCache?: boolean;
+    /**
+     * The log position of its data from the cache, until the node responds.
+     */
+    cachedAt?: string;
+    /**
+     * A function's probable first result, which the node need not
+     * send again.
+     */
     expected?: CallResult;
 };
 export type NodeFields = {
@@ -77,17 +108,20 @@ export type StateEvents = {
 /** @import { Cache } from "./cache.js" */
 /** @import { Connection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
-/** A subscription at the node: a key pattern, or a live query, whose result has an `id`. Its `name`
- * is the pattern, or the JSON text of the query. `hasState`
- * is false for a listener of published messages, which needs no stored values. `isKnown` says that
- * the initial state has arrived. `fields` is plain JSON, from the node's response to `watch`.
- * `isLoading` is true while the offline cache is read. `since` is the log position of the data
- * loaded from that cache, and is cleared when the node responds.
- * With `isCall`, `query` has the name and arguments of a query function, and `pattern` is empty.
- * `expected` is then its probable first result, which the node need not send again.
- * @typedef {{name: string, pattern: string, query?: any, isCall?: boolean, id?: string,
- *   hasState: boolean, isKnown?: boolean, fields?: NodeFields[], isLoading?: boolean,
- *   since?: string, expected?: CallResult}} Source */
+/** A subscription at the node: a key pattern, a live query or a query function.
+ * @typedef {object} Source
+ * @property {string} name Equal subscriptions have the same name. That of a pattern is the pattern.
+ * @property {string} pattern It is empty for a query function.
+ * @property {any} [query] The parameters of a live query, or a function's name and arguments.
+ * @property {boolean} [isCall] Whether it is a query function.
+ * @property {boolean} hasState False for a listener of messages, which needs no stored values.
+ * @property {boolean} [isLoaded] Whether it has its initial data, from the node or the cache.
+ * @property {string} [id] The id of its window, once it is loaded.
+ * @property {NodeFields[]} [fields] From the node's response to `watch`.
+ * @property {boolean} [isReadingCache]
+ * @property {string} [cachedAt] The log position of its data from the cache, until the node responds.
+ * @property {CallResult} [expected] A function's probable first result, which the node need not
+ *   send again. */
 /** The fields that the node fills in for keys that match a template, in which `*` is any segment.
  * `initial` has their values for a new key. `created` and `updated` name the fields for times.
  * `settable` lists the fields in which the node keeps an owner or time that the client supplies.

@@ -87,7 +87,7 @@ export declare class Watches {
     markKey(key: string, sources: Source[]): void;
     /** Note that the result of a subscription may have changed. @param {Source} source */
     markSource({ name }: Source): void;
-    /** Call the watches before the next frame. */
+    /** Call the watches before the next frame, or in a microtask if the host has no frames. */
     notifySoon(): void;
     /** Call the loaded watches whose results have changed. They all show the last complete log
      * position, with the pending writes applied. */

@@ -392,3 +392,12 @@ test("each page is downloaded once", async (t) => {
   await db.readCall("history", { room: "once", page: { size: 1 } });
   assert.deepEqual([list.items.length, downloads.length], [10, 3]);
 });
+
+test("two equal hooks end with their own copies", async (t) => {
+  const { db } = await open(t, "app-token");
+  const first = mount(t, useCall, db, "echo", { value: [{ text: "milk" }] });
+  await until(() => first.last.data);
+  const second = mount(t, useCall, db, "echo", { value: [{ text: "milk" }] });
+  assert.deepEqual(second.last.data, first.last.data);
+  await until(() => second.last.data[0] !== first.last.data[0]);
+});

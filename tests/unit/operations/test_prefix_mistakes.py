@@ -96,6 +96,7 @@ def test_an_incomplete_prefix_is_reported_once(kind: str, prefix: str, remedy: s
     ("pattern", "template", "remedy"),
     [
         ("posts/{id}", "posts/{id}", "posts/*"),
+        ("posts/${id}", "posts/{id}", "posts/*"),
         ("posts/{secret}*", "posts/{id}", "posts/*"),
         ("messages/{room}/*", "messages/{room}/{id}", "messages/*"),
         ("messages/secret/{id}", "messages/{room}/{id}", "messages/{room}/*"),
