@@ -15,7 +15,8 @@ The *core* does no I/O, and runs in one thread. The JavaScript client has the sa
 the core through a :class:`~nuntwist.client.driver.Driver`. An *adapter* (``blocking``, ``asyncio``
 or ``twisted``) provides that driver, the WebSocket and the timers. Values are encoded and decoded
 (``values``) in the thread of the caller; the core holds only their JSON text. ``calls`` checks the
-arguments of a call, and turns them into the parameters of a request. ``errors`` has the exceptions,
+arguments of a call, and turns them into the parameters of a request. ``write_kinds`` describes the
+kinds of write. ``errors`` has the exceptions,
 ``env_file`` reads the variables of a ``.env`` file, ``proxy`` chooses an HTTP proxy, ``health``
 checks nodes, ``tokens`` fetches and renews tokens, ``files`` transfers files, ``child_node`` starts
 a node in a child process, and ``testing`` uses that for the tests of an application. ``mistakes``

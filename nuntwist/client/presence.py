@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from msgspec import Raw, json
 
 from nuntwist.client.errors import TEMPORARY, Forbidden, NuntwistError
 from nuntwist.client.requests import PendingRequest, RequestKind, Requests, RequestState
 from nuntwist.client.values import MISSING, Body, decode_exactly, matches, merged
-
-_SETS: Final = ("set", "merge", "increment")
+from nuntwist.client.write_kinds import WRITE_KINDS
 
 
 @dataclass(slots=True)
@@ -65,10 +64,13 @@ class EphemeralKeys:
     def _record(self, operation: dict[str, Any], value: Raw) -> None:
         method = operation["op"]
         key = operation["key"]
-        if method == "remove" or not operation.get("keep_ttl", method != "set"):
+        kind = WRITE_KINDS.get(method)
+        if kind is None:
+            return
+        if not operation.get("keep_ttl", not kind.replaces):
             self._own.pop(key, None)
         before = self._own.get(key)
-        if method not in _SETS or not (before or operation.get("ephemeral")):
+        if kind.argument is None or not (before or operation.get("ephemeral")):
             return
         if method == "merge" and before and before.value:
             value = Raw(json.encode(merged(decode_exactly(before.value), decode_exactly(value))))

@@ -40,6 +40,7 @@ from typing import Any, Final, TypeAlias
 from msgspec import json
 
 from nuntwist.client.errors import Closed, Invalid, NuntwistError, OutcomeUnknown, TooLarge
+from nuntwist.client.write_kinds import WRITE_KINDS
 
 RETRY_BYTES: Final = 128
 """The room that a combined request leaves for the parameters that its retry would add."""
@@ -152,7 +153,8 @@ class PendingRequest:
         """Whether it is an unconditional write of an ephemeral key. Such a write is idempotent, so
         it is safe without a sequence number."""
         return (
-            self.method in ("set", "merge")
+            self.method in WRITE_KINDS
+            and WRITE_KINDS[self.method].argument == "value"
             and bool(self.params.get("ephemeral"))
             and self.params.keys().isdisjoint(("if_version", "if_exists"))
         )

@@ -14,10 +14,11 @@ import { concernOf } from "./requests.js";
 import { Session } from "./session.js";
 import { Uploads } from "./uploads.js";
 import { Users } from "./users.js";
-import { checked, checkOperation, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
+import { checked, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
 import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, refusePattern, WRITE } from "./values.js";
 import { TRACK_WRITE } from "./values.js";
 import { Watches } from "./watches.js";
+import { checkOperation } from "./write_kinds.js";
 
 export { NuntwistError, REMOVE };
 

@@ -4,7 +4,8 @@ import { abortReason, failure, invalid } from "./errors.js";
 import { KeyMap } from "./maps.js";
 import { fieldAt } from "./order.js";
 import { byStamp, checkRoom } from "./requests.js";
-import { cloneOf, copyOf, isObject, merged, REMOVE, rounded } from "./values.js";
+import { cloneOf, copyOf, isObject, REMOVE, rounded } from "./values.js";
+import { writeKindOf } from "./write_kinds.js";
 
 /** @import { Operation, Options } from "./nuntwist.js" */
 /** @import { Requests } from "./requests.js" */
@@ -26,14 +27,9 @@ const UNKNOWN = Symbol();
 
 /** Predict the value after an operation; undefined stands for a missing key.
  * @param {any} before @param {Operation} operation */
-const applied = (before, { op = "set", value, by = 1 }) => {
-  if (op === "set") return value;
-  if (op === "remove") return undefined;
-  if (before === UNKNOWN) return before;
-  // The node refuses to merge into a missing key.
-  if (op === "merge") return before === undefined ? before : merged(before, value);
-  const canAdd = op === "increment" && (before === undefined || Number.isInteger(before));
-  return canAdd ? (before ?? 0) + by : before;
+const applied = (before, operation) => {
+  const kind = writeKindOf(operation);
+  return kind && (kind.replaces || before !== UNKNOWN) ? kind.apply(before, operation) : before;
 };
 
 /** Return a copy of `value` in which the nested field at `path` is set to `field`. @param {any}
@@ -271,7 +267,7 @@ function predicted(before, operation, fields) {
   for (const [name, initial] of Object.entries(fields.initial)) {
     const isTime = name === fields.created || name === fields.updated;
     if (name === fields.updated && before !== undefined) {
-      if (/^(set|merge)$/.test(operation.op ?? "set")) {
+      if (writeKindOf(operation)?.argument === "value") {
         const keepsTime = fields.settable?.includes(name) && fieldAt(value, name) === "keep";
         const previousTime = keepsTime ? fieldAt(before, name) : undefined;
         written = withField(written, name.split("."), previousTime ?? operation.time);

@@ -3,6 +3,7 @@
 import { isTemporary } from "./errors.js";
 import { operationsOf } from "./requests.js";
 import { cloneOf, matches, merged, rounded } from "./values.js";
+import { writeKindOf } from "./write_kinds.js";
 
 /** @import { Connection } from "./connection.js" */
 /** @import { Call, Request, Requests } from "./requests.js" */
@@ -11,6 +12,10 @@ import { cloneOf, matches, merged, rounded } from "./values.js";
 const RENEW_MS = 1000;
 /** With `throttle`, one message to a key is sent in this interval. */
 const PUBLISH_MS = 50;
+
+/** Whether an operation ends its key's TTL and ephemeral owner, unless it gives new ones.
+ * @param {string} op @param {boolean | null} [keep_ttl] */
+const endsLifetime = (op, keep_ttl) => !(keep_ttl ?? !writeKindOf({ op })?.replaces);
 
 /** Tracks the ephemeral keys of the session, and restores them after a reconnect. */
 export class Presence {
@@ -56,7 +61,7 @@ export class Presence {
     let isEphemeral = false;
     for (const { op = "set", key, ephemeral, keep_ttl } of operationsOf(call)) {
       if (ephemeral) this.#claimed.add(key);
-      else if (!(keep_ttl ?? op !== "set")) this.#claimed.delete(key);
+      else if (endsLifetime(op, keep_ttl) && op !== "remove") this.#claimed.delete(key);
       isEphemeral ||= op !== "check" && this.#claimed.has(key);
       if (op === "remove") this.#claimed.delete(key);
     }
@@ -78,14 +83,14 @@ export class Presence {
     }
     const sums = [...(result.values ?? [result.value])];
     for (const { op = "set", key, value, ephemeral, keep_ttl, ttl_ms } of operationsOf(request)) {
-      if (op === "remove" || !(keep_ttl ?? op !== "set")) this.owned.delete(key);
+      if (endsLifetime(op, keep_ttl)) this.owned.delete(key);
       const own = this.owned.get(key);
       // The sum is null for a client that may not read the key.
       let next = op === "increment" ? (sums.shift() ?? undefined) : value;
       if (op === "get" && own && own.value === undefined && !rounded.has(result)) {
         own.value = cloneOf(result.value);
       }
-      if (!["set", "merge", "increment"].includes(op) || !(own || ephemeral)) continue;
+      if (!writeKindOf({ op })?.argument || !(own || ephemeral)) continue;
       if (op === "merge") next = own?.value === undefined ? undefined : merged(own.value, value);
       let until = own?.until ?? 0;
       const keepsExpiry = op === "increment" && keep_ttl && until > Date.now();

@@ -20,6 +20,7 @@
 // The Python client has the same states, in nuntwist/client/requests.py.
 
 import { abortReason, failure, NuntwistError } from "./errors.js";
+import { WRITE_KINDS } from "./write_kinds.js";
 
 /** @import { Connection } from "./connection.js" */
 /** @import { Outbox } from "./outbox.js" */
@@ -91,7 +92,7 @@ const needsNumber = (call) => !isRead(call) && !call.isUnnumbered;
  * @param {Call} call */
 const isPresenceWrite = ({ method, params }) =>
   params.ephemeral &&
-  /^(set|merge)$/.test(method) &&
+  WRITE_KINDS.get(method)?.argument === "value" &&
   (params.if_version ?? params.if_exists) === undefined;
 
 /** The requests of a session. Each is retried on every new socket until it has a response. */

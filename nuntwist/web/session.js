@@ -8,6 +8,7 @@ import { Pending, Updates } from "./pending.js";
 import { Presence } from "./presence.js";
 import { checkRoom, concernOf, operationsOf, Requests } from "./requests.js";
 import { State } from "./state.js";
+import { WRITE_KINDS, writeKindOf } from "./write_kinds.js";
 
 /** @import { NuntwistError } from "./errors.js" */
 /** @import { Problem, Settings, Status } from "./nuntwist.js" */
@@ -91,6 +92,7 @@ export class Session {
     this.presence = new Presence(this.connection, this.requests);
     /** @type {State} */
     this.state = new State(this.connection, {
+      // If the key has pending writes, only `Pending` can tell whether its shown value changes.
       onKey: (key, sources) => this.pending.touch(key) || watches.markKey(key, sources),
       onSource: (source) => watches.markSource(source),
       onCoverage: (pattern) => {
@@ -157,12 +159,12 @@ export class Session {
     if (signal?.aborted) throw abortReason(signal);
     const { pending, updates, requests, presence, connection } = this;
     checkRoom(pending.size);
-    for (const { op = "set", key } of operationsOf(call)) {
-      if (op === "set" || op === "remove") updates.cancel(key);
+    for (const operation of operationsOf(call)) {
+      if (writeKindOf(operation)?.replaces) updates.cancel(operation.key);
     }
     const { method, params } = call;
-    const isStorable =
-      /^(set|merge|increment|remove|transaction|call)$/.test(method) && !params.pattern;
+    const isKnownWrite = WRITE_KINDS.has(method) || method === "transaction" || method === "call";
+    const isStorable = isKnownWrite && !params.pattern;
     call.isStored = isStorable && !presence.claim(call);
     call.time = connection.now();
     call.stamp = requests.nextStamp();

@@ -78,7 +78,7 @@ const NAMES_BY_TYPE = {
 /** This constant and the following ones list the option names that calls accept, separated by
  * spaces. */
 export const CONDITIONS = "if_version if_exists";
-const WRITE_OPTIONS = `${CONDITIONS} ttl_ms ephemeral keep_ttl`;
+export const WRITE_OPTIONS = `${CONDITIONS} ttl_ms ephemeral keep_ttl`;
 export const WRITE = `signal ${WRITE_OPTIONS}`;
 export const COUNT_OPTIONS = "where order_by reverse after from to equal";
 export const QUERY_OPTIONS = `${COUNT_OPTIONS} limit shallow`;
@@ -133,18 +133,6 @@ export const refusePattern = (key, remedy) => {
   if (typeof key === "string" && key.endsWith("/*")) {
     throw invalid("key", `is a pattern: use ${remedy}("${key}")`);
   }
-};
-
-/** Throw `invalid` if an operation of a transaction has an unknown `op`, an unknown option, a
- * missing argument or a wrong type.
- * @param {any} operation */
-export const checkOperation = (operation) => {
-  const { op = "set", key, value } = operation ?? {};
-  if (op === "remove") refusePattern(key, "removeMatching");
-  if (/^(set|merge)$/.test(op)) checked({ key, value }, operation, `op key value ${WRITE_OPTIONS}`);
-  else if (op === "increment") checked({ key }, operation, `op key by ${WRITE_OPTIONS}`);
-  else if (/^(remove|check)$/.test(op)) checked({ key }, operation, `op key ${CONDITIONS}`);
-  else throw invalid("op", `cannot be ${op}`);
 };
 
 /** Entries from the server whose value has a number with more digits than JavaScript keeps.

@@ -15,6 +15,7 @@ from nuntwist.client.calls.arguments import check_fields, check_value
 from nuntwist.client.errors import Invalid, WrongType
 from nuntwist.client.values import encode, plain_scalar
 from nuntwist.client.values.unset import encode_patch
+from nuntwist.client.write_kinds import WRITE_KINDS
 
 Bound = str | int | float | bool | date | UUID | Enum | Raw
 """The types that a query accepts as a range bound or a filter value. Their JSON encoding sorts in
@@ -82,14 +83,6 @@ class Operation(_Keyed, total=False):
 
 
 _LIFETIME: Final = ("ttl_ms", "ephemeral", "keep_ttl")
-_FIELDS: Final = {
-    "set": ("value", *_LIFETIME),
-    "merge": ("value", *_LIFETIME),
-    "increment": ("by", *_LIFETIME),
-    "remove": (),
-    "check": (),
-}
-"""The fields that each kind of operation uses besides its key and its conditions."""
 
 
 class Range(TypedDict, total=False):
@@ -180,8 +173,10 @@ def operation_params_of(operation: object) -> dict[str, Any]:
         raise WrongType("an operation is a dict with a `key`")
     params = params_of(check_fields(Operation, operation, "an operation"))
     kind = params.get("op", "set")
+    argument = WRITE_KINDS[kind].argument
+    used = () if argument is None else (argument, *_LIFETIME)
     for name in ("value", "by", *_LIFETIME):
-        if name in params and name not in _FIELDS[kind]:
+        if name in params and name not in used:
             raise Invalid(f"the operation `{kind}` takes no `{name}`")
     if kind == "remove":
         refuse_pattern(params["key"], "remove_matching")

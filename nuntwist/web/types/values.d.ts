@@ -18,6 +18,7 @@ export declare const copyOf: (params: object) => any;
 /** This constant and the following ones list the option names that calls accept, separated by
  * spaces. */
 export declare const CONDITIONS = "if_version if_exists";
+export declare const WRITE_OPTIONS = "if_version if_exists ttl_ms ephemeral keep_ttl";
 export declare const WRITE = "signal if_version if_exists ttl_ms ephemeral keep_ttl";
 export declare const COUNT_OPTIONS = "where order_by reverse after from to equal";
 export declare const QUERY_OPTIONS = "where order_by reverse after from to equal limit shallow";
@@ -33,10 +34,6 @@ export declare const checked: (required: object, options?: any, allowed?: string
 /** Refuse a pattern in place of a key, because the call would silently find nothing.
  * @param {unknown} key @param {string} remedy the call that takes a pattern */
 export declare const refusePattern: (key: unknown, remedy: string) => void;
-/** Throw `invalid` if an operation of a transaction has an unknown `op`, an unknown option, a
- * missing argument or a wrong type.
- * @param {any} operation */
-export declare const checkOperation: (operation: any) => void;
 /** Entries from the server whose value has a number with more digits than JavaScript keeps.
  * @type {WeakSet<object>} */
 export declare const rounded: WeakSet<object>;
