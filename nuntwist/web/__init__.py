@@ -7,6 +7,9 @@ This package has no Python code. :mod:`nuntwist.net.http.nuntwist_js` serves the
 ``pending.js`` (optimistic writes) and ``watches.js``. ``views.js`` builds the result of each watch,
 and ``maps.js`` finds keys by pattern. ``users.js`` remembers the last user, and
 ``cache.js`` stores the state for ``persist``. The console starts in ``console/app.js``.
+``order.js`` sorts as a live query does, and ``pages.js`` pages through a query function.
+``presence.js`` restores ephemeral keys, and ``throttle.js`` combines the writes of a drag.
+``write_kinds.js`` describes the kinds of write, and ``values.js`` checks and copies arguments.
 ``uploads.js`` sends files, ``health.js`` detects a lost node, and ``host.js`` checks the runtime.
 ``tokens.js`` calls the application's ``getToken``, and ``events.js`` its listeners.
 ``storage.js`` has the outbox's access to IndexedDB and ``localStorage``.

@@ -12,6 +12,7 @@ import { hasStorage } from "./outbox.js";
 import { Pages } from "./pages.js";
 import { concernOf } from "./requests.js";
 import { Session } from "./session.js";
+import { checkThrottled } from "./throttle.js";
 import { Uploads } from "./uploads.js";
 import { Users } from "./users.js";
 import { checked, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
@@ -48,6 +49,9 @@ export { NuntwistError, REMOVE };
  * @typedef {"unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused" |
  *   "unavailable"} Problem
  */
+/** The options of `set` and `merge`. With `throttle`, a key is sent at most every 50 ms, and the calls
+ * that wait are combined. It excludes `signal` and conditions.
+ * @typedef {Options & {throttle?: boolean}} WriteOptions */
 /** The events of a database, each with the type of its listeners.
  * @typedef {{status: Database["onstatus"], problem: Database["onproblem"],
  *   user: Database["onuser"], pending: Database["onpending"], error: Database["onerror"],
@@ -343,18 +347,19 @@ export class Database {
 
   /** Set a key; returns its version.
    * @template [T=any]
-   * @param {string} key @param {T} value @param {Options} [options] @returns {Promise<string>} */
+   * @param {string} key @param {T} value @param {WriteOptions} [options]
+   * @returns {Promise<string>} */
   async set(key, value, options) {
-    return (await this.#write("set", checked({ key, value }, options, WRITE))).version;
+    return (await this.#writeValue("set", key, value, options)).version;
   }
 
   /** Merge fields into the object stored at a key, and keep its other fields; returns the key's new
    * version.
    * @template {object} [T=any]
-   * @param {string} key @param {Patch<NoInfer<T>>} value @param {Options} [options]
+   * @param {string} key @param {Patch<NoInfer<T>>} value @param {WriteOptions} [options]
    * @returns {Promise<string>} */
   async merge(key, value, options) {
-    return (await this.#write("merge", checked({ key, value }, options, WRITE))).version;
+    return (await this.#writeValue("merge", key, value, options)).version;
   }
 
   /** Add to a whole number; returns the sum.
@@ -625,6 +630,15 @@ export class Database {
    *   `signal` */
   #write(method, { signal, ...params }) {
     return this.#submit({ method, params: copyOf(params) }, signal);
+  }
+
+  /** @param {"set" | "merge"} method @param {string} key @param {any} value
+   * @param {WriteOptions} [options] */
+  #writeValue(method, key, value, options) {
+    const { throttle, signal, ...given } = checked({ key, value }, options, `${WRITE} throttle`);
+    const params = copyOf(given);
+    if (throttle) checkThrottled(method, { ...params, signal });
+    return this.#submit({ method, params, isThrottled: !!throttle }, signal);
   }
 
   /** @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */

@@ -22,6 +22,7 @@ import { transact, unlessStalled, withRetry } from "./storage.js";
  * @property {number} version Incremented on each change, to detect changes during a commit.
  * @property {boolean} [isTried] Whether IndexedDB may have the record.
  * @property {boolean} [isCommitted] Whether IndexedDB has confirmed the record.
+ * @property {boolean} [isRevised] Whether its value has changed since the record was made.
  * @property {boolean} [isJournaled] Whether the record was ever written to the journal, the
  *   fallback store in `localStorage`. */
 /** The callbacks of an outbox.
@@ -80,6 +81,11 @@ export class Outbox {
   /** The writes in `#unsaved` that have changed since the last `#flush`.
    * @type {Set<Stored>} */
   #changed = new Set();
+  /** The writes in `#unsaved` that have only a new value. They are saved when no transaction is
+   * running, because a drag can make more calls than IndexedDB can commit.
+   * @type {Set<Stored>} */
+  #revised = new Set();
+  #runningSaves = 0;
   #willFlush = false;
   /** While IndexedDB fails, the timer of the next attempt. Changes go to the journal meanwhile.
    * @type {any} */
@@ -175,6 +181,22 @@ export class Outbox {
     // that is marked can end as `outcome_unknown`.
     if (stored.state === "unsent" && !this.#isAway) this.#change(stored, "marking");
     return stored.state === "sent";
+  }
+
+  /** Replace the value of a write that `maySend` has not seen yet. Returns false, and changes
+   * nothing, if another page may have adopted its record.
+   * @param {Request} request @param {any} value */
+  revise({ params }, value) {
+    const stored = this.#stored.get(params);
+    if (stored && (this.#isAway || this.#isUnsure)) return false;
+    params.value = value;
+    if (!stored) return true;
+    stored.isRevised = true;
+    stored.version++;
+    this.#unsaved.add(stored);
+    this.#revised.add(stored);
+    this.#flushSoon();
+    return true;
   }
 
   /** Mark a write as unsent because the node has not run it. It is then sent as a new write,
@@ -313,7 +335,8 @@ export class Outbox {
         if (!hasReceipt) store.add(0, receiptOf(old));
         const stamp = Math.max(Math.min(old[1], latest ?? 0), this.#numberedStamp);
         const isChanged = change && (change.version ?? 0) >= (record?.version ?? 0);
-        const { method, params, time } = { ...change, ...record };
+        const copies = isChanged ? { ...record, ...change } : { ...change, ...record };
+        const { method, params, time } = copies;
         const { session, once, sent, retryToken } = { ...(isChanged ? change : record) };
         const mark = sent && { session, once, sent, retryToken };
         const call = /** @type {StoredCall} */ ({ method, params, time, stamp, ...mark });
@@ -384,6 +407,7 @@ export class Outbox {
     if (state === "deleted") this.#stored.delete(stored.call.params);
     this.#unsaved.add(stored);
     this.#changed.add(stored);
+    this.#revised.delete(stored);
     this.#flushSoon();
   }
 
@@ -403,6 +427,10 @@ export class Outbox {
       this.#stored.set(request.params, stored);
       this.#unsaved.add(stored);
       this.#changed.add(stored);
+    }
+    if (!this.#runningSaves || this.#isAway || this.#retry) {
+      for (const stored of this.#revised) this.#changed.add(stored);
+      this.#revised.clear();
     }
     const changed = this.#changed;
     this.#changed = new Set();
@@ -426,7 +454,13 @@ export class Outbox {
       // may be unloading.
       if (areIssued.every(Boolean)) store.transaction.commit();
     };
-    await withRetry(() => transact(run, { durability: isStrict ? "strict" : "default" }));
+    this.#runningSaves++;
+    try {
+      await withRetry(() => transact(run, { durability: isStrict ? "strict" : "default" }));
+    } finally {
+      this.#runningSaves--;
+      if (this.#revised.size) this.#flushSoon();
+    }
     for (const [stored, version] of versions) {
       stored.isCommitted = true;
       if (stored.version !== version) continue;
@@ -488,7 +522,8 @@ export class Outbox {
    * @param {Stored} stored */
   #journal(stored) {
     const { method, params, time, ...mark } = this.#recordOf(stored);
-    const change = stored.isCommitted ? mark : { method, params, time, ...mark };
+    const hasParams = stored.isCommitted && !stored.isRevised;
+    const change = hasParams ? mark : { method, params, time, ...mark };
     const isGone = needsDeletion(stored);
     if (isGone && !stored.isTried) {
       // The write never reached IndexedDB, so no deletion needs to be recorded. Remove its journal

@@ -329,6 +329,7 @@ export class Updates {
     const { signal } = options;
     if (signal?.aborted) throw abortReason(signal);
     checkRoom(this.#pending.size);
+    this.#requests.releaseThrottled();
     const queue = this.#queues.get(key) ?? { guesses: new Set() };
     /** The optimistic result. Until it is computed it is a `check`, which changes nothing.
      * @type {Timed} */

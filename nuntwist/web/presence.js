@@ -2,6 +2,7 @@
 
 import { isTemporary } from "./errors.js";
 import { operationsOf } from "./requests.js";
+import { THROTTLE_MS } from "./throttle.js";
 import { cloneOf, matches, merged, rounded } from "./values.js";
 import { writeKindOf } from "./write_kinds.js";
 
@@ -10,8 +11,6 @@ import { writeKindOf } from "./write_kinds.js";
 
 /** A renewal of an ephemeral key that failed is repeated after this time. */
 const RENEW_MS = 1000;
-/** With `throttle`, one message to a key is sent in this interval. */
-const PUBLISH_MS = 50;
 
 /** Whether an operation ends its key's TTL and ephemeral owner, unless it gives new ones.
  * @param {string} op @param {boolean | null} [keep_ttl] */
@@ -161,7 +160,7 @@ export class Presence {
       const next = this.#published.get(key);
       this.#published.delete(key);
       next?.send();
-    }, PUBLISH_MS);
+    }, THROTTLE_MS);
     await this.publish(params, signal).catch((error) => {
       if (error.kind !== "outcome_unknown" && error !== this.#connection.ended) throw error;
     });

@@ -17,9 +17,12 @@
 //   sent, resent, early  queued          an outage has begun (`#hold`)
 //   sent, resent, early  queued          the socket is lost (`lost`)
 //
+// A throttled write stays queued, with the requests behind it, until the interval of its key ends.
+//
 // The Python client has the same states, in nuntwist/client/requests.py.
 
 import { abortReason, failure, NuntwistError } from "./errors.js";
+import { Throttle } from "./throttle.js";
 import { WRITE_KINDS } from "./write_kinds.js";
 
 /** @import { Connection } from "./connection.js" */
@@ -35,8 +38,9 @@ import { WRITE_KINDS } from "./write_kinds.js";
  * @property {boolean} [isUnnumbered] Whether it gets no sequence number and is never retried.
  * @property {boolean} [isStored] Whether it is a write that the outbox stores.
  * @property {boolean} [isUpdate] Whether it is an attempt of an `update`.
- * @property {boolean} [isBacklog] Whether it is a write that has waited for a connection, or is
- *   behind such a write. A rate limit then delays it and does not fail it. */
+ * @property {boolean} [isThrottled] Whether it has the option `throttle`; undefined if it cannot.
+ * @property {boolean} [isBacklog] Whether it is a write that is throttled or has waited for a
+ *   connection, or is behind such a write. A rate limit then delays it and does not fail it. */
 /** What a retry must know about the earlier attempts. The outbox stores these fields with a write.
  * @typedef {object} Attempts
  * @property {number} [once] The sequence number of a write. It never changes after it is assigned.
@@ -102,6 +106,7 @@ export class Requests {
 
   #connection;
   #outbox;
+  #throttle = new Throttle(() => this.send());
   #beforeSending;
   #onCall;
   /** The timer that ends the pause after a rate limit. @type {any} */
@@ -157,9 +162,25 @@ export class Requests {
       });
       this.waiting.set(request.id, request);
       this.#queue.add(request);
+      this.#throttle.add(request);
       this.send();
+      if (call.method === "publish") this.#passThrottled(request);
       if (call.isStored && this.waiting.has(request.id)) this.#outbox.add(request);
     });
+  }
+
+  /** Combine a throttled call into a waiting write, if possible. Returns the parameters of that
+   * write, which then have the value of both.
+   * @param {Call} call */
+  combine(call) {
+    const { request, value } = this.#throttle.combination(call) ?? {};
+    if (request && this.#outbox.revise(request, value)) return request.params;
+  }
+
+  /** Send the throttled writes without waiting, and combine no more calls into them. */
+  releaseThrottled() {
+    this.#throttle.closeAll();
+    this.send();
   }
 
   /** Return the timestamp that orders a new call in the queue. */
@@ -180,6 +201,7 @@ export class Requests {
     this.waiting.clear();
     for (const request of queue.sort(byStamp)) this.waiting.set(request.id, request);
     this.#queue = new Set(queue);
+    this.#throttle.closeAll();
     this.makeBacklog();
     return results;
   }
@@ -213,6 +235,7 @@ export class Requests {
     this.waiting.delete(id);
     this.#queue.delete(request);
     if (!error) this.#outbox.remove(request);
+    if (kind === "rate_limited") this.#throttle.noteRefusal(request);
     if (request.once) this.#maxInFlight = Math.min(MAX_IN_FLIGHT, this.#maxInFlight + 1);
     // A node that is unavailable refuses a retry without checking whether the first attempt ran, so
     // the outcome is unknown.
@@ -277,6 +300,7 @@ export class Requests {
     }
     this.waiting.clear();
     this.#queue.clear();
+    this.#throttle.closeAll();
   }
 
   /** Whether a request waits that may change data. */
@@ -316,10 +340,10 @@ export class Requests {
   /** Return whether a new write belongs to the backlog. If the write starts a backlog, the requests
    * before it join too, because a backlog is always the front of the queue.
    * @param {Call} call */
-  #joinBacklog({ isBacklog }) {
+  #joinBacklog({ isBacklog, isThrottled }) {
     if (this.hasBacklog()) return true;
-    if (isBacklog) this.makeBacklog();
-    return isBacklog;
+    if (isBacklog || isThrottled) this.makeBacklog();
+    return isBacklog || isThrottled;
   }
 
   /** Mark the pending requests, so that a rate limit delays them and does not fail them. */
@@ -342,6 +366,7 @@ export class Requests {
     if (request.state === "resent") request.sent = Date.now();
     request.state = "queued";
     if (!this.#queue.has(request)) this.#queue = new Set(this.waiting.values());
+    if (pause) this.#throttle.noteDelay(request);
     // The node refuses all writes behind this one too, so begin again with one at a time.
     this.#maxInFlight = 1;
     this.#pause ??= setTimeout(() => {
@@ -386,12 +411,23 @@ export class Requests {
       const once = this.#numberFor(request);
       if (request.state === "queued") {
         if (once && !this.#mayFollow(earlier, request, once)) return;
+        if (this.#throttle.holds(request, earlier)) return;
+        this.#throttle.close(request);
         if (!this.#outbox.maySend(request)) awaitsOutbox = true;
         const answered = (earlier[0]?.once ?? once) - 1;
         const hasFailed = !awaitsOutbox && !this.#transmit(request, once, answered);
         if (hasFailed) continue;
       }
       if (once) earlier.push(this.#assignNumber(request, once));
+    }
+  }
+
+  /** Send a new message at once if only throttled writes keep it waiting. @param {Request} message */
+  #passThrottled(message) {
+    if (!this.#queue.has(message) || !this.#connection.canWrite || this.#outbox.isLoading) return;
+    for (const request of this.#queue) {
+      if (request === message) return void this.#transmit(message);
+      if (request.state === "queued" && !request.isThrottled) return;
     }
   }
 
@@ -445,7 +481,7 @@ export class Requests {
     // The read of an `update` must see the earlier writes.
     if (isRead(request)) return !request.isUpdate;
     if (request.method === "publish") return true;
-    if (!needsNumber(request) || !isPresenceWrite(request)) return false;
+    if (!needsNumber(request) || !isPresenceWrite(request) || request.isThrottled) return false;
     if (request.sent || this.#triedEarly.has(request)) return false;
     return !writtenKeys.has(request.params.key);
   }
@@ -484,6 +520,7 @@ export class Requests {
     else if (!once) request.state = "early";
     else request.state = sent ? "resent" : "sent";
     if (!needsNumber(request)) this.#queue.delete(request);
+    if (request.isThrottled) this.#throttle.noteSent(params.key);
     if (!sent) request.retryToken = this.#connection.retryToken;
     request.sent ||= Date.now();
     return true;

@@ -11,7 +11,7 @@ import { State } from "./state.js";
 import { WRITE_KINDS, writeKindOf } from "./write_kinds.js";
 
 /** @import { NuntwistError } from "./errors.js" */
-/** @import { Problem, Settings, Status } from "./nuntwist.js" */
+/** @import { Operation, Problem, Settings, Status } from "./nuntwist.js" */
 /** @import { Call, StoredCall } from "./requests.js" */
 /** @import { Login, Users } from "./users.js" */
 /** @import { Watches } from "./watches.js" */
@@ -49,6 +49,9 @@ export class Session {
   #watches;
   #concerns;
   #events;
+  /** The pending operation and the response of each throttled write, by its parameters.
+   * @type {WeakMap<object, {operation: Operation, response: Promise<any>}>} */
+  #throttled = new WeakMap();
   /** Fulfilled when a login has returned the time of the node, from which `add` generates its keys.
    * @type {Promise<void>} */
   #hasTime;
@@ -158,6 +161,13 @@ export class Session {
   async submit(call, signal) {
     if (signal?.aborted) throw abortReason(signal);
     const { pending, updates, requests, presence, connection } = this;
+    const combined = call.isThrottled && requests.combine(call);
+    const carrier = combined && this.#throttled.get(combined);
+    if (carrier) {
+      pending.revise(carrier.operation, { value: combined.value });
+      // Awaiting takes as many microtasks as below, so the calls settle in their order.
+      return await carrier.response;
+    }
     checkRoom(pending.size);
     for (const operation of operationsOf(call)) {
       if (writeKindOf(operation)?.replaces) updates.cancel(operation.key);
@@ -171,6 +181,7 @@ export class Session {
     const response = requests.call(call, signal);
     // This must follow `requests.call`, which generates the key of an `add`.
     const write = writeOf(call);
+    if (call.isThrottled) this.#throttled.set(params, { operation: write[0], response });
     let result;
     pending.add(write, !isStorable);
     try {

@@ -12,7 +12,7 @@
  * holds the write, and a number that orders that page's writes within one millisecond.
  * @typedef {[owner: string, stamp: number, holder: string, serial: number]} RecordKey */
 /** The stored form of a pending write. Its copy in the journal (`localStorage`) omits `method`,
- * `params` and `time` if IndexedDB has them, and is null if the write was deleted. If both stores
+ * `params` and `time` if IndexedDB has their newest form, and is null if the write was deleted. If both stores
  * have a copy, the higher `version` wins.
  * @typedef {Partial<StoredCall> & {version?: number} | null} Change */
 

@@ -2,7 +2,7 @@
 //
 // `S` is the schema that `nun-db types` writes, and `K` is the type of a key or of a pattern.
 
-import type { UploadOptions } from "./nuntwist.js";
+import type { UploadOptions, WriteOptions } from "./nuntwist.js";
 import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
 import type { OnCallError, OnResult, PagedList, PagingOptions } from "./nuntwist.js";
 
@@ -182,14 +182,14 @@ interface TypedMethods<S> {
   set<K extends string>(
     key: KnownKey<S, K>,
     value: Accepted<S, K>,
-    options?: Options,
+    options?: WriteOptions,
   ): Promise<string>;
   /** Merge fields into the object stored at a key, and keep its other fields; returns the key's new
    * version. */
   merge<K extends string>(
     key: KnownKey<S, K>,
     value: KeyPatch<S, K>,
-    options?: Options,
+    options?: WriteOptions,
   ): Promise<string>;
   /** Upload a file, and merge `value` into its key; returns the key's version. */
   upload<K extends string>(

@@ -40,6 +40,9 @@ export type Write = {
 };
 export type Status = "connecting" | "online" | "offline" | "refused" | "closed";
 export type Problem = "unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused" | "unavailable";
+export type WriteOptions = Options & {
+    throttle?: boolean;
+};
 export type Listeners = {
     status: Database["onstatus"];
     problem: Database["onproblem"];
@@ -223,14 +226,15 @@ export declare class Database {
     }): Promise<number>;
     /** Set a key; returns its version.
      * @template [T=any]
-     * @param {string} key @param {T} value @param {Options} [options] @returns {Promise<string>} */
-    set<T = any>(key: string, value: T, options?: Options): Promise<string>;
+     * @param {string} key @param {T} value @param {WriteOptions} [options]
+     * @returns {Promise<string>} */
+    set<T = any>(key: string, value: T, options?: WriteOptions): Promise<string>;
     /** Merge fields into the object stored at a key, and keep its other fields; returns the key's new
      * version.
      * @template {object} [T=any]
-     * @param {string} key @param {Patch<NoInfer<T>>} value @param {Options} [options]
+     * @param {string} key @param {Patch<NoInfer<T>>} value @param {WriteOptions} [options]
      * @returns {Promise<string>} */
-    merge<T extends object = any>(key: string, value: Patch<NoInfer<T>>, options?: Options): Promise<string>;
+    merge<T extends object = any>(key: string, value: Patch<NoInfer<T>>, options?: WriteOptions): Promise<string>;
     /** Add to a whole number; returns the sum.
      * @param {string} key @param {number} [by] @param {Options} [options]
      * @returns {Promise<number>} */

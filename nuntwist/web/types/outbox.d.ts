@@ -23,6 +23,10 @@ export type Stored = {
      */
     isCommitted?: boolean;
     /**
+     * Whether its value has changed since the record was made.
+     */
+    isRevised?: boolean;
+    /**
      * Whether the record was ever written to the journal, the
      * fallback store in `localStorage`.
      */
@@ -76,6 +80,10 @@ export declare class Outbox {
      * mark is stored.
      * @param {Request} request */
     maySend(request: Request): boolean;
+    /** Replace the value of a write that `maySend` has not seen yet. Returns false, and changes
+     * nothing, if another page may have adopted its record.
+     * @param {Request} request @param {any} value */
+    revise({ params }: Request, value: any): boolean;
     /** Mark a write as unsent because the node has not run it. It is then sent as a new write,
      * which the node accepts even if it has lost the session.
      * @param {Request} request */

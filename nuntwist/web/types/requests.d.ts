@@ -33,8 +33,12 @@ export type Call = {
      */
     isUpdate?: boolean;
     /**
-     * Whether it is a write that has waited for a connection, or is
-     * behind such a write. A rate limit then delays it and does not fail it.
+     * Whether it has the option `throttle`; undefined if it cannot.
+     */
+    isThrottled?: boolean;
+    /**
+     * Whether it is a write that is throttled or has waited for a
+     * connection, or is behind such a write. A rate limit then delays it and does not fail it.
      */
     isBacklog?: boolean;
 };
@@ -97,6 +101,12 @@ export declare class Requests {
     /** Send a request, with retries. Its promise settles after `confirm` and `settle`.
      * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
     call(call: Call, signal?: AbortSignal): Promise<any>;
+    /** Combine a throttled call into a waiting write, if possible. Returns the parameters of that
+     * write, which then have the value of both.
+     * @param {Call} call */
+    combine(call: Call): any;
+    /** Send the throttled writes without waiting, and combine no more calls into them. */
+    releaseThrottled(): void;
     /** Return the timestamp that orders a new call in the queue. */
     nextStamp(): number;
     /** Insert writes that were taken over from closed tabs into the queue, by timestamp.

@@ -1,4 +1,4 @@
-import type { UploadOptions } from "./nuntwist.js";
+import type { UploadOptions, WriteOptions } from "./nuntwist.js";
 import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
 import type { OnCallError, OnResult, PagedList, PagingOptions } from "./nuntwist.js";
 /** The type of the property `Name`, taken from each member of the union `T`. */
@@ -120,10 +120,10 @@ interface TypedMethods<S> {
     /** The number of keys that match a query. */
     count<K extends string>(pattern: Known<S, K>, options?: Pick<TypedQuery<S, K>, "where" | "order_by" | "from" | "to" | "equal"> & Abortable): Promise<number>;
     /** Set a key; returns its version. */
-    set<K extends string>(key: KnownKey<S, K>, value: Accepted<S, K>, options?: Options): Promise<string>;
+    set<K extends string>(key: KnownKey<S, K>, value: Accepted<S, K>, options?: WriteOptions): Promise<string>;
     /** Merge fields into the object stored at a key, and keep its other fields; returns the key's new
      * version. */
-    merge<K extends string>(key: KnownKey<S, K>, value: KeyPatch<S, K>, options?: Options): Promise<string>;
+    merge<K extends string>(key: KnownKey<S, K>, value: KeyPatch<S, K>, options?: WriteOptions): Promise<string>;
     /** Upload a file, and merge `value` into its key; returns the key's version. */
     upload<K extends string>(key: FileKey<S, K>, file: Blob, options?: Omit<UploadOptions, "value"> & {
         value?: StrictPatch<Accepted<S, K>>;

@@ -36,7 +36,7 @@ export declare class Users {
     /** Before a login, read the token that a worker or another tab may have stored. */
     refresh(): Promise<void>;
     /** The token with which to log in anonymously. Another tab may have stored it. */
-    readToken(): any;
+    readToken(): string | undefined;
     /** Store the anonymous token of a login. It returns false if another tab or a worker has stored
      * a different token meanwhile, which is kept.
      * @param {string} token @param {string | undefined} sent the token that the login has sent */

@@ -1,0 +1,158 @@
+// The option `throttle` of `set` and `merge`. A throttled write waits in the queue of requests until
+// the interval of its key has passed. Meanwhile it is *open*: later calls are combined into it.
+
+import { invalid } from "./errors.js";
+import { isObject } from "./values.js";
+
+/** @import { Call, Request } from "./requests.js" */
+
+/** With `throttle`, one write or message of a key is sent in this interval. */
+export const THROTTLE_MS = 50;
+/** This many writes of a key within BURST_MS are a burst, for which the console suggests the option. */
+const BURST_WRITES = 3;
+const BURST_MS = 1000;
+
+/** Throw `invalid` if the parameters of a throttled write cannot be combined with others.
+ * @param {string} method @param {any} params */
+export const checkThrottled = (method, params) => {
+  const name = ["signal", "if_version", "if_exists"].find((option) => params[option] != null);
+  if (name) throw invalid("throttle", `excludes "${name}"`);
+  const file = params.value?.file;
+  if (isObject(file) || (file === null && method === "merge")) {
+    throw invalid("throttle", 'excludes the field "file": merge only the fields that change');
+  }
+};
+
+/** Return one merge patch that has the effect of two; undefined if there is none. That is so if the
+ * second merges into a field that the first replaces or removes.
+ * @param {any} first @param {any} second @returns {object | undefined} */
+const combinedPatch = (first, second) => {
+  if (!isObject(first) || !isObject(second)) return undefined;
+  const fields = new Map(Object.entries(first));
+  for (const [name, field] of Object.entries(second)) {
+    const mergesAgain = isObject(field) && fields.has(name);
+    const combined = mergesAgain ? combinedPatch(fields.get(name), field) : field;
+    if (combined === undefined) return undefined;
+    fields.set(name, combined);
+  }
+  return Object.fromEntries(fields);
+};
+
+/** The throttled writes of a session. */
+export class Throttle {
+  #onDue;
+  /** The open write of each key. @type {Map<string, Request>} */
+  #open = new Map();
+  /** The keys whose interval is running, each with the keys that share it.
+   * @type {Map<string, string[]>} */
+  #intervals = new Map();
+  /** The keys that were sent in this task. They share a timer, so that their next writes are stored
+   * and sent together too. @type {string[] | undefined} */
+  #sentNow;
+  /** How often each key was written without `throttle` since `#countedSince`.
+   * @type {Map<string, number>} */
+  #counts = new Map();
+  #countedSince = 0;
+  /** @type {WeakSet<Request>} */
+  #inBurst = new WeakSet();
+  #hasWarnedOfDelay = false;
+  #hasWarnedOfBurst = false;
+
+  /** @param {() => void} onDue Called when an interval has ended. */
+  constructor(onDue) {
+    this.#onDue = onDue;
+  }
+
+  /** Record a new request. @param {Request} request */
+  add(request) {
+    // If the key has an open write that could not take this call, that one no longer waits.
+    if (request.isThrottled) this.#open.set(request.params.key, request);
+    else if (request.method !== "publish") this.closeAll();
+    if (request.isThrottled === false) this.#count(request);
+  }
+
+  /** Find the open write into which a throttled call can be combined, and the value of both.
+   * @param {Call} call @returns {{request: Request, value: any} | undefined} */
+  combination({ method, params }) {
+    const request = this.#open.get(params.key);
+    if (request?.method !== method) return undefined;
+    const isEqual = (/** @type {string} */ name) => request.params[name] === params[name];
+    if (!["ttl_ms", "ephemeral", "keep_ttl"].every(isEqual)) return undefined;
+    const value =
+      method === "set" ? params.value : combinedPatch(request.params.value, params.value);
+    return value === undefined ? undefined : { request, value };
+  }
+
+  /** Whether a request must wait for the interval of its key.
+   * @param {Request} request
+   * @param {Request[]} earlier the writes before it. The interval of an unsent one is yet to begin. */
+  holds(request, earlier) {
+    const { key } = request.params;
+    if (this.#open.get(key) !== request) return false;
+    const isUnsent = (/** @type {Request} */ { state, params }) =>
+      state === "queued" && params.key === key;
+    return this.#intervals.has(key) || earlier.some(isUnsent);
+  }
+
+  /** Combine no more calls into a write, because it is about to be sent. @param {Request} request */
+  close(request) {
+    if (this.#open.get(request.params.key) === request) this.#open.delete(request.params.key);
+  }
+
+  /** Combine no more calls into the waiting writes, and let them be sent at once. */
+  closeAll() {
+    this.#open.clear();
+  }
+
+  /** Begin the interval of a key. @param {string} key */
+  noteSent(key) {
+    const keys = this.#sentNow ?? this.#beginInterval();
+    keys.push(key);
+    this.#intervals.set(key, keys);
+  }
+
+  /** Warn once that a rate limit delays throttled writes. @param {Request} request */
+  noteDelay({ isThrottled, params }) {
+    if (!isThrottled || this.#hasWarnedOfDelay) return;
+    this.#hasWarnedOfDelay = true;
+    console.warn(
+      `nuntwist: a rate limit delays the throttled writes of ${params.key}:`,
+      'each key that is dragged needs 20 a second of "rate" in the rules, and their bytes of "upload"',
+    );
+  }
+
+  /** Suggest the option once, if a rate limit has refused a burst. @param {Request} request */
+  noteRefusal(request) {
+    if (!this.#inBurst.has(request) || this.#hasWarnedOfBurst) return;
+    this.#hasWarnedOfBurst = true;
+    console.warn(
+      `nuntwist: a rate limit has refused a burst of writes to ${request.params.key}:`,
+      `if only the last value matters, pass { throttle: true } to ${request.method}`,
+    );
+  }
+
+  #beginInterval() {
+    /** @type {string[]} */
+    const keys = [];
+    this.#sentNow = keys;
+    queueMicrotask(() => {
+      this.#sentNow = undefined;
+    });
+    setTimeout(() => {
+      for (const key of keys) if (this.#intervals.get(key) === keys) this.#intervals.delete(key);
+      this.#onDue();
+    }, THROTTLE_MS);
+    return keys;
+  }
+
+  /** @param {Request} request */
+  #count(request) {
+    if (request.stamp > this.#countedSince + BURST_MS) {
+      this.#counts.clear();
+      this.#countedSince = request.stamp;
+    }
+    const count = (this.#counts.get(request.params.key) ?? 0) + 1;
+    this.#counts.set(request.params.key, count);
+    if (count >= BURST_WRITES) this.#inBurst.add(request);
+  }
+}
