@@ -1,7 +1,7 @@
 // Hooks for React. types/react.d.ts documents them, and docs/guide/react.md shows their use.
 
 import { useEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
-import { shareUnchanged } from "./structural-sharing.js";
+import { copyOfData, shareInherited, shareUnchanged } from "./structural-sharing.js";
 import { keepSubscribed, watchFileUrl } from "./watching.js";
 import { invalid, isAboutRights } from "../errors.js";
 import { checked, cloneOf, copyOf } from "../values.js";
@@ -28,7 +28,7 @@ import { checked, cloneOf, copyOf } from "../values.js";
  * The mounted hooks that have the same arguments.
  * @typedef {object} Group
  * @property {number} size
- * @property {{session: string, result: Watched}} [latest] The latest result of any of them.
+ * @property {{session?: string, result: Watched}} [latest] The latest result of any of them.
  * @property {boolean} [isAwaited] Whether another such hook was rendered, and is not mounted yet.
  */
 
@@ -128,7 +128,7 @@ function joinGroup(db, name) {
  * @param {string[][]} texts the name and the text of each argument @param {History} history
  * @param {HookOptions} options
  */
-function watchStore(db, start, texts, history, { share, isPrivate }) {
+function watchStore(db, start, texts, history, { share = shareInherited(), isPrivate }) {
   const isSkipped = !start;
   const args = { db, ...Object.fromEntries(texts) };
   const instability = isSkipped ? undefined : instabilityOf(history, args);
@@ -142,6 +142,8 @@ function watchStore(db, start, texts, history, { share, isPrivate }) {
   let notify = () => {};
   let isSubscribed = false;
   let hasResult = false;
+  /** The `db.id` to which the hook's own result belongs. @type {string | undefined} */
+  let session;
 
   /** @param {Partial<Watched>} result */
   function show(result) {
@@ -150,27 +152,35 @@ function watchStore(db, start, texts, history, { share, isPrivate }) {
       Object.assign(history, { unseen: history.unseen + 1, args });
     }
     current = { ...EMPTY, ...result, retry };
-    if (db && membership) membership.group.latest = { session: db.id, result: current };
+    session = db?.id;
+    if (membership) membership.group.latest = { session, result: current };
     notify();
   }
 
   /** Return the result. Before the watch begins, take it from the group, and tell the group to keep
    * its subscription for this hook. */
   function read() {
-    if (!db || !groupName || membership || hasResult) return current;
+    if (!db || watch) return current;
+    // The user has changed while `Activity` was hiding the component.
+    if (session && session !== db.id) current = initial;
+    if (!groupName || membership || hasResult) return current;
     const group = groups.get(db)?.get(groupName);
     if (group) group.isAwaited = true;
-    const { session, result } = group?.latest ?? {};
-    const usable = session === db.id && !result?.loading && !result?.error ? result : undefined;
-    if (usable !== inherited) current = usable ? { ...usable, retry } : initial;
-    inherited = usable;
+    const result = group?.latest?.session === db.id ? group.latest.result : undefined;
+    if (result !== inherited) current = inherit(result);
+    inherited = result;
     return current;
   }
 
-  /** The current data, unless it belongs to an equal hook that is still mounted. */
-  function ownData() {
-    const isShared = !hasResult && (membership?.group.size ?? 0) > 1;
-    return isShared ? undefined : current.data;
+  /** @param {Watched | undefined} result of another hook @returns {Watched} */
+  function inherit(result) {
+    try {
+      const hasData = result && !result.loading && !result.error;
+      return hasData ? { ...result, data: copyOfData(result.data), retry } : initial;
+    } catch {
+      // The application has put something into the data that cannot be copied.
+      return initial;
+    }
   }
 
   function begin() {
@@ -180,7 +190,7 @@ function watchStore(db, start, texts, history, { share, isPrivate }) {
     if (groupName) membership = joinGroup(db, groupName);
     watch = keepSubscribed(db, start, {
       tell: (data, _changed, prefixes, metadata) =>
-        show({ data: share ? share(ownData(), data) : data, prefixes, ...metadata }),
+        show({ data: share(current.data, data), prefixes, ...metadata }),
       onError: (error) => show({ error }),
       onOtherUser: () => show({ loading: true }),
     });

@@ -1,4 +1,6 @@
-// Keeps the identity of the unchanged parts of a query function's result, for `React.memo`.
+// Keeps the identity of the unchanged parts of a hook's result, for `React.memo`.
+
+import { copyOf } from "../values.js";
 
 /** The JSON text that each object had when it was handed to the application.
  * @type {WeakMap<object, string>} */
@@ -68,4 +70,39 @@ export function shareUnchanged(previous, next) {
     parents = changed;
   }
   return root.next;
+}
+
+/** Copy the data of one hook for another. The result of a query function is copied as it was before
+ * the application could modify it. It throws if the data is no longer JSON.
+ * @param {any} data */
+export function copyOfData(data) {
+  if (data instanceof Map) return new Map(copyOf([...data]));
+  const text = originalTexts.get(data);
+  return text ? shareUnchanged(undefined, JSON.parse(text)) : copyOf({ data }).data;
+}
+
+/** Return a function like `shareUnchanged` for the results of one watch. The client keeps their
+ * values' identity itself, so only the copies with which the hook has started must be kept. */
+export function shareInherited() {
+  /** The inherited copy of each value of the first result. @type {WeakMap<object, object>} */
+  const copies = new WeakMap();
+  let isFirst = true;
+  let hasCopies = false;
+  /** @param {any} inherited @param {any} value */
+  function valueFor(inherited, value) {
+    if (isFirst && isContainer(value) && hasContent(inherited, value)) {
+      copies.set(value, inherited);
+      hasCopies = true;
+    }
+    return copies.get(value) ?? value;
+  }
+  return (/** @type {any} */ previous, /** @type {any} */ next) => {
+    if (!(next instanceof Map)) next = valueFor(previous, next);
+    else if (previous && (isFirst || hasCopies)) {
+      for (const [key, value] of next) next.set(key, valueFor(previous.get(key), value));
+      if (isFirst && hasContent([...previous], [...next])) next = previous;
+    }
+    isFirst = false;
+    return next;
+  };
 }

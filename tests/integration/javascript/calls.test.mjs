@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { Window } from "happy-dom";
 import { connect } from "nuntwist";
 import { useCall, useFileUrl, usePages, useWatch } from "nuntwist/react";
-import { createElement, StrictMode } from "react";
+import { Activity, createElement, StrictMode } from "react";
 
 globalThis.window = new Window();
 globalThis.document = window.document;
@@ -393,11 +393,32 @@ test("each page is downloaded once", async (t) => {
   assert.deepEqual([list.items.length, downloads.length], [10, 3]);
 });
 
-test("two equal hooks end with their own copies", async (t) => {
+test("a second equal hook starts with its own, unmodified copy, and keeps it", async (t) => {
   const { db } = await open(t, "app-token");
-  const first = mount(t, useCall, db, "echo", { value: [{ text: "milk" }] });
+  const args = { value: [{ text: "milk" }, { text: "tea" }] };
+  const first = mount(t, useCall, db, "echo", args);
   await until(() => first.last.data);
-  const second = mount(t, useCall, db, "echo", { value: [{ text: "milk" }] });
-  assert.deepEqual(second.last.data, first.last.data);
-  await until(() => second.last.data[0] !== first.last.data[0]);
+  first.last.data.reverse();
+  const second = mount(t, useCall, db, "echo", args);
+  const { data } = second.last;
+  assert.deepEqual(data, args.value);
+  assert.ok(!first.last.data.includes(data[0]));
+  await db.readCall("echo");
+  assert.equal(second.last.data, data);
+});
+
+test("a hidden component does not return with the result of the previous user", async (t) => {
+  const { db } = await open(t, "app-token");
+  const results = [];
+  const probe = createElement(() => void results.push(useCall(db, "echo", { value: "secret" }).data));
+  const root = createRoot(document.createElement("div"));
+  t.after(() => root.unmount());
+  t.mock.method(console, "warn", () => {});
+  const render = (mode) => flushSync(() => root.render(createElement(Activity, { mode }, probe)));
+  render("visible");
+  await until(() => results.at(-1));
+  render("hidden");
+  await db.signOut({ forget: true });
+  render("visible");
+  assert.equal(results.at(-1), undefined);
 });

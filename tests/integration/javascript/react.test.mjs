@@ -391,7 +391,7 @@ test("a hook recovers when its permission is restored", async (t) => {
 
 test("a route that replaces another with the same watch keeps its result and its subscription", async (t) => {
   const db = open(t);
-  await db.set("routes/1", "milk");
+  await db.set("routes/1", { text: "milk" });
   const send = t.mock.method(WebSocket.prototype, "send");
   const methods = () => send.mock.calls.map((call) => JSON.parse(call.arguments[0]).method);
   let results = [];
@@ -411,7 +411,9 @@ test("a route that replaces another with the same watch keeps its result and its
     show(key);
     await db.set("routes/2", key);
     await until(() => results.at(-1).data?.get("routes/2") === key);
-    assert.ok(results.every(({ loading, data }) => !loading && data.get("routes/1") === "milk"));
+    assert.ok(results.every(({ loading, data }) => !loading && data.get("routes/1").text === "milk"));
+    // The StrictMode of React 18 discards the first render.
+    assert.equal(new Set(results.slice(1).map(({ data }) => data.get("routes/1"))).size, 1);
   }
   assert.deepEqual(methods().filter((method) => /watch/.test(method)), ["watch", "watch"]);
   assert.equal(db.watches.open, 2);
@@ -422,6 +424,19 @@ test("a route that replaces another with the same watch keeps its result and its
   await until(() => results.at(-1).data?.size === 2);
   root.unmount();
   assert.equal(db.watches.open, 0);
+});
+
+test("a second equal hook has its own values, and loses the modifications of the first", async (t) => {
+  const db = open(t);
+  await Promise.all([1, 2].map((id) => db.set(`twins/${id}`, { id })));
+  const first = mount(useWatch, db, "twins/*");
+  (await first.loaded()).data.get("twins/1").isEditing = true;
+  const second = mount(useWatch, db, "twins/*");
+  const unmodified = second.last.data.get("twins/2");
+  assert.notEqual(unmodified, first.last.data.get("twins/2"));
+  await until(() => !second.last.data.get("twins/1").isEditing);
+  assert.equal(second.last.data.get("twins/2"), unmodified);
+  for (const view of [first, second]) view.unmount();
 });
 
 test("a write visits no hook that has its result", async (t) => {
