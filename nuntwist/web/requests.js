@@ -122,8 +122,9 @@ export class Requests {
   #lastNumber = 0;
   /** The timestamp in the last key that `add` generated. The next one must be greater. */
   #lastTime = 0;
-  /** These functions settle the promises of requests that have a response.
-   * @type {(() => void)[]} */
+  /** These functions settle the promises of requests that have a response. Each waits for the
+   * `watch` requests that were sent before that response, but not for later ones.
+   * @type {{settle: () => void, watchCount: number}[]} */
   #unsettled = [];
   /** How many of these the next `settle` may call. */
   #confirmed = 0;
@@ -223,8 +224,9 @@ export class Requests {
   }
 
   /** Handle a response; returns its request, unless that was abandoned or is queued again.
-   * @param {{id: number, result?: any, error?: any}} response */
-  receive({ id, result, error }) {
+   * @param {{id: number, result?: any, error?: any}} response
+   * @param {number} watchCount how many `watch` requests were sent so far */
+  receive({ id, result, error }, watchCount) {
     const request = this.waiting.get(id);
     if (!request) return;
     if (error?.data.retry) return this.#hold(request);
@@ -240,13 +242,14 @@ export class Requests {
     // A node that is unavailable refuses a retry without checking whether the first attempt ran, so
     // the outcome is unknown.
     if (request.state === "resent" && kind === "unavailable") error.data.kind = "outcome_unknown";
-    this.#unsettled.push(() => {
+    const settle = () => {
       if (!error) return request.resolve(result);
       // Delete the stored copy of a failed write only now. If the page closes before this, a later
       // page sends the write again and reports the failure.
       this.#outbox.remove(request);
       request.reject(new NuntwistError(error));
-    });
+    };
+    this.#unsettled.push({ settle, watchCount });
     return request;
   }
 
@@ -271,22 +274,23 @@ export class Requests {
     this.#triedEarly = new WeakSet();
   }
 
-  /** Let the next `settle` include all responses so far. */
-  confirm() {
-    this.#confirmed = this.#unsettled.length;
+  /** Let the next `settle` include the responses so far, unless they wait for a watch.
+   * @param {number} appliedCount how many `watch` requests have their data */
+  confirm(appliedCount) {
+    while (this.#unsettled[this.#confirmed]?.watchCount <= appliedCount) this.#confirmed++;
   }
 
   /** Settle the promises of the requests whose responses are confirmed. */
   settle() {
     const confirmed = this.#unsettled.splice(0, this.#confirmed);
     this.#confirmed = 0;
-    for (const settle of confirmed) settle();
+    for (const { settle } of confirmed) settle();
   }
 
   /** Settle all promises, because no more responses will arrive. @param {NuntwistError} error */
   end(error) {
     clearTimeout(this.#pause);
-    this.confirm();
+    this.confirm(Infinity);
     this.settle();
     // For a write that was sent or stays in the outbox, `error` would wrongly imply that it is
     // never applied.

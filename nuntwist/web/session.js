@@ -143,8 +143,8 @@ export class Session {
   /** Confirm the responses so far, if the state has the changes of their writes. Those may also be
    * in an unfinished batch. */
   #confirmResponses() {
-    const { isCurrent, isPartial } = this.state;
-    if (isCurrent && !(isPartial && this.#watches.hasResults)) this.requests.confirm();
+    const { appliedCount, isPartial } = this.state;
+    if (!(isPartial && this.#watches.hasResults)) this.requests.confirm(appliedCount);
   }
 
   /** Set the concerns on a new socket. The node runs the retried calls after them. */
@@ -292,7 +292,7 @@ export class Session {
       if (message.params.changes.length) this.#events.onChanges(message.params.changes);
       return this.#watches.notifySoon();
     }
-    const request = requests.receive(message);
+    const request = requests.receive(message, state.requestCount);
     if (!request) return;
     if (!message.error) presence.record(request, message.result);
     const concern = concernOf(request);

@@ -78,6 +78,8 @@ export class State {
   opening;
   /** @type {Cache | undefined} */
   cache;
+  /** How many `watch` requests were sent. */
+  requestCount = 0;
 
   #connection;
   #events;
@@ -109,8 +111,9 @@ export class State {
   #outdated = new Set();
   /** The subscriptions that wait for a login, or for the end of an outage. @type {Set<Source>} */
   #unrequested = new Set();
-  /** The `watch` requests in flight, each with the promise of its end.
-   * @type {Map<Source[], Promise<void>>} */
+  /** The `watch` requests in flight, each with the number of earlier requests and the promise of
+   * its end.
+   * @type {Map<Source[], {earlier: number, done: Promise<void>}>} */
   #arriving = new Map();
 
   /** @param {Connection} connection @param {StateEvents} events */
@@ -124,10 +127,12 @@ export class State {
     return this.#batch.length > 0;
   }
 
-  /** Whether this copy reflects all acknowledged writes, apart from an unfinished batch. After a
-   * reconnect, a write can be acknowledged before its change notification arrives. */
-  get isCurrent() {
-    return this.#connection.isReady && !this.#arriving.size;
+  /** How many of the `watch` requests, from the first on, are applied. It is -1 until the
+   * subscriptions have resumed, because a write can be acknowledged before that. */
+  get appliedCount() {
+    if (!this.#connection.isReady || this.#outdated.size) return -1;
+    const [oldest] = this.#arriving.values();
+    return oldest?.earlier ?? this.requestCount;
   }
 
   /** Whether the initial data of a subscription has arrived. @param {string} name */
@@ -202,9 +207,11 @@ export class State {
       await this.opening;
       if (this.#isActive(source)) await this.cache?.load(source);
       source.isReadingCache = false;
+      this.#request([source]);
       this.#events.onCacheRead();
+    } else {
+      this.#request([source]);
     }
-    this.#request([source]);
   }
 
   /** @param {string} name */
@@ -245,7 +252,8 @@ export class State {
     // A node that is cut off from its replica set refuses watches. If there are no subscriptions,
     // send an empty `watch` request to detect that.
     const hasRequests = [...this.#sources.values()].some(({ isReadingCache }) => !isReadingCache);
-    await (hasRequests ? Promise.all(this.#arriving.values()) : this.#connection.probe());
+    const ends = [...this.#arriving.values()].map(({ done }) => done);
+    await (hasRequests ? Promise.all(ends) : this.#connection.probe());
   }
 
   /** Discard the incomplete data of a lost socket. */
@@ -355,9 +363,13 @@ export class State {
   #request(wanted, since = "") {
     const sources = wanted.filter((source) => this.#isActive(source));
     if (!sources.length) return;
-    if (this.#mayRequest()) this.#arriving.set(sources, this.#fetch(sources, since));
-    else for (const source of sources) this.#unrequested.add(source);
-    return this.#arriving.get(sources);
+    if (!this.#mayRequest()) {
+      for (const source of sources) this.#unrequested.add(source);
+      return;
+    }
+    const done = this.#fetch(sources, since);
+    this.#arriving.set(sources, { earlier: this.requestCount++, done });
+    return done;
   }
 
   /** Send a `watch` request, and handle its response.

@@ -118,12 +118,13 @@ export declare class Requests {
     /** Send the queued requests that may be sent now. */
     send(): void;
     /** Handle a response; returns its request, unless that was abandoned or is queued again.
-     * @param {{id: number, result?: any, error?: any}} response */
+     * @param {{id: number, result?: any, error?: any}} response
+     * @param {number} watchCount how many `watch` requests were sent so far */
     receive({ id, result, error }: {
         id: number;
         result?: any;
         error?: any;
-    }): void | Request;
+    }, watchCount: number): void | Request;
     /** Record that the node has not run the attempt in flight, and that the request is retried.
      * @param {number} id
      * @param {number} [pause] After a rate limit: for how many milliseconds no write is sent. Without
@@ -131,8 +132,9 @@ export declare class Requests {
     notDone(id: number, pause?: number): void;
     /** Queue the requests in flight again, because their socket is lost. */
     lost(): void;
-    /** Let the next `settle` include all responses so far. */
-    confirm(): void;
+    /** Let the next `settle` include the responses so far, unless they wait for a watch.
+     * @param {number} appliedCount how many `watch` requests have their data */
+    confirm(appliedCount: number): void;
     /** Settle the promises of the requests whose responses are confirmed. */
     settle(): void;
     /** Settle all promises, because no more responses will arrive. @param {NuntwistError} error */

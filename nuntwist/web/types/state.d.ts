@@ -168,13 +168,15 @@ export declare class State {
     opening: Promise<void> | undefined;
     /** @type {Cache | undefined} */
     cache: Cache | undefined;
+    /** How many `watch` requests were sent. */
+    requestCount: number;
     /** @param {Connection} connection @param {StateEvents} events */
     constructor(connection: Connection, events: StateEvents);
     /** Whether the node is in the middle of a batch of changes, none of which is applied yet. */
     get isPartial(): boolean;
-    /** Whether this copy reflects all acknowledged writes, apart from an unfinished batch. After a
-     * reconnect, a write can be acknowledged before its change notification arrives. */
-    get isCurrent(): boolean;
+    /** How many of the `watch` requests, from the first on, are applied. It is -1 until the
+     * subscriptions have resumed, because a write can be acknowledged before that. */
+    get appliedCount(): number;
     /** Whether the initial data of a subscription has arrived. @param {string} name */
     has(name: string): boolean;
     /** The subscriptions that have a key: its patterns, and the live queries that list it.

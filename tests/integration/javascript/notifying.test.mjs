@@ -64,6 +64,18 @@ test("a write is shown while the watches resume, and they then change together",
   assert.deepEqual(shown, { ann: 7, ben: 3, like: 2 });
 });
 
+test("a refused write is reported although new watches keep loading", async (t) => {
+  const node = await ScriptedNode.online(t);
+  const shown = await watchBank(node);
+  let kind;
+  node.db.set("like", 1).catch((error) => ({ kind } = error));
+  node.db.watch("rows/1", ignore);
+  await node.refuse("forbidden");
+  node.db.watch("rows/2", ignore);
+  await node.load();
+  assert.deepEqual([kind, shown.like], ["forbidden", 0]);
+});
+
 test("a refused watch does not keep the others from resuming", async (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
   t.mock.method(console, "error", ignore);
