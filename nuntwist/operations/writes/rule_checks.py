@@ -30,6 +30,9 @@ from nuntwist.operations.writes.plan import Author, WritePlan
 from nuntwist.operations.writes.write_kinds import KINDS
 from nuntwist.protocol.calls.requests import StagedSet, Write
 
+MERGE_DISCOUNT: Final = 16
+"""A merge counts towards ``upload`` with the bytes that it sends, but at least with the size of the
+value divided by this number. The node logs and delivers the whole value each time."""
 _READ: Final = Action.READ
 
 
@@ -104,7 +107,7 @@ def measure(
     # Charging for the size of the old value leaks nothing, because a merge or an increment already
     # requires the right to read that value.
     held = None if kind.replaces else database.value(write.key) or b""
-    plan.sizes[write.key] = max(sent_size(sent), len(held or b""))
+    plan.sizes[write.key] = max(sent_size(sent), len(held or b"") // MERGE_DISCOUNT)
     # A plugin's trusted command has no VisitorPolicy; `max_bytes` does not apply to its values.
     if isinstance(author.policy, VisitorPolicy):
         meter.add(rule, sent, "write", held)
@@ -201,7 +204,10 @@ def last_refusal(
     A refusal is deferred if reporting it earlier would reveal whether an unreadable key exists.
     """
     for key, change in plan.changes.items():
-        plan.sizes[key] = max(plan.sizes.get(key, 0), len(change.value or b""))
+        size = len(change.value or b"")
+        if change.write is not None and not KINDS[change.write.kind].replaces:
+            size //= MERGE_DISCOUNT
+        plan.sizes[key] = max(plan.sizes.get(key, 0), size)
     try:
         spend(buckets, author, database, writes, plan)
     except CommandError as error:
