@@ -81,10 +81,7 @@ class Batches:
             is_done = not (isinstance(result, Error) or journal.is_stalled)
             is_write = is_done and self._operations[call.operation].writes
             has_written = is_write and call.operation != "publish"
-            if not must_wait:
-                must_wait = self._changes.before_response(session, call.arguments, has_written)
-            if has_written and session.watches.results:
-                must_wait |= self._changes.reruns.must_wait(session)
+            must_wait = self._changes.before_response(session, call.arguments, has_written)
         data = session.encoding.response(call, result)
         if isinstance(result, Error):
             self._counters.command_errors += 1

@@ -77,13 +77,11 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     database.last_index = journal.index
     session.output.depend_on(journal.index)
     pipeline.counters.sets += len(numbers)
-    must_wait = False
+    must_wait = session.output.parked > 0
     if session.watches.count:
         added = journal.batch[before - journal.index :]
         written = [Write("json", "set", entry[KEY]) for entry in added]
         must_wait = pipeline.changes.before_response(session, written, not journal.is_stalled)
-        if session.watches.results and not journal.is_stalled:
-            must_wait |= pipeline.changes.reruns.must_wait(session)
     encoding.answered += numbers
     data = b"".join(map(encoding.wrap, map(_RESPONSE.__mod__, zip(numbers, versions, strict=True))))
     if must_wait:

@@ -31,7 +31,7 @@ from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import Call
 from nuntwist.scheduling.scheduler import NO_TURN, Scheduler
 from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.input import Requests
+from nuntwist.sessions.input import Reason, Requests
 from nuntwist.sessions.lifecycle import Connections
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
@@ -240,10 +240,15 @@ class Pipeline:
                 return False
 
     def _run_call(self, session: Session, item: bytes | Call) -> bool:
-        """Parse and run one request; return False if it must be forwarded to the primary."""
+        """Parse and run one request; return False if it must wait or be forwarded."""
         call = self.dispatcher.parse(session, item)
         forwarder = self.journal.log.forwarder
         operation = self.dispatcher.operations[call.operation]
+        if session.output.parked and (operation.waits or not operation.writes):
+            # Only the response to a write can queue behind parked ones. That of a read or a watch
+            # would be overtaken by newer changes.
+            session.input.block(Reason.OWN_CHANGES)
+            return False
         batches = self.batches
         is_late = session.has_concern and operation.writes and batches.concerns.is_late(session)
         if operation.writes and not is_late and forwarder.takes(session, call):

@@ -8,6 +8,7 @@ queued.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Collection
 
@@ -88,23 +89,34 @@ class Delivery:
         return True
 
     def park(self, session: Session, data: bytes, calls: int, index: int) -> None:
-        """Hold back responses, and block the session's input, until the session has been notified
-        of the changes that its own writes made to the keys it watches.
+        """Hold back responses until the session has been notified of the changes that its own
+        writes made to what it watches. Its next writes may run meanwhile, unless too much output is
+        unsent.
 
         :param index: the last log index on which the responses depend.
         """
-        session.output.park(data, calls, index)
-        session.input.block(Reason.OWN_CHANGES)
+        output = session.output
+        output.park(data, calls, index)
+        fits = self._slow_readers.fits(session, len(data))
+        if fits and output.unsent > self._limits.output_high_water:
+            session.input.block(Reason.OWN_CHANGES)
 
-    def unpark(self, session: Session) -> None:
-        """Release the responses that :meth:`park` has held back, if any, into the current batch,
-        and resume running the session's requests."""
-        if session.output.parked and not session.status.closed:
-            session.output.unpark()
-            if session.output.mark_dirty():
-                self.dirty.append(session)
+    def unpark(self, session: Session, before: float = math.inf) -> None:
+        """Release responses that :meth:`park` has held back, if any, into the current batch. After
+        the last one, resume running the session's requests.
+
+        :param before: see :meth:`Output.unpark`.
+        """
+        output = session.output
+        if not output.parked or session.status.closed:
+            return
+        output.unpark(before)
+        if output.mark_dirty():
+            self.dirty.append(session)
+        if not output.parked:
             session.input.unblock(Reason.OWN_CHANGES)
-            self._resume(session)
+        # This also opens the turn that sends the batch.
+        self._resume(session)
 
     def send_event(self, sessions: list[Session], data: bytes) -> list[Session]:
         """Send an event at once, bypassing the batch. Its log entries must be visible already.

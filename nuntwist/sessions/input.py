@@ -37,8 +37,8 @@ class Reason(IntEnum):
     FORWARDING = 2
     """Writes were forwarded to the primary, and some of them have no response yet."""
     OWN_CHANGES = 4
-    """The response to a write is held back until the session has been notified of the changes that
-    the write made to its watched keys."""
+    """Responses are parked until the session has been notified of the changes of its own writes,
+    and the next request is not a write, or those responses are long."""
     NEW_SESSION = 8
     """The session is new, and this worker process has not yet received all writes that were made
     before the session opened."""

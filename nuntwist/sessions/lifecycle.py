@@ -196,7 +196,7 @@ class Connections:
     def end_if_drained(self, session: Session) -> None:
         """Close a session that is ending, if all its responses have been sent. Otherwise this
         method is called again after each remaining response."""
-        if not session.status.closed and not session.input.is_pending:
+        if not (session.status.closed or session.input.is_pending or session.output.parked):
             self.commit()
             if session.output.held or session.output.ready:
                 # Do not close it inside the callback: finishing an HTTP response runs the

@@ -5,7 +5,7 @@ The queue has four consecutive parts, each of which may be empty::
     transport ◀── ready │ held │ current batch │ parked
 
 - *Parked* responses wait until the session has been sent the changes of its own writes. So events
-  are added ahead of them.
+  are added ahead of them, and the responses to later writes behind them.
 - The *current batch* waits until ``Batches.commit`` writes its log entries, at the latest at the
   end of the reactor iteration. It then becomes one item.
 - *Held* batches wait until their log index is visible (durable and replicated as configured).
@@ -21,6 +21,7 @@ Output that leaves the queue is counted for :mod:`nuntwist.sessions.flow_control
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Literal, Protocol, TypeAlias, TypeVar
@@ -138,7 +139,7 @@ class Output:
     :ivar paused: whether the buffer of the transport is full.
     :ivar streaming: whether a long response is being sent, so that nothing else may be written.
     :ivar discarded: whether the session has disconnected or exceeded a limit of output.
-    :ivar unsent: the bytes that are ready, held, or were given to a paused transport.
+    :ivar unsent: the bytes that are ready, held or parked, or were given to a paused transport.
     :ivar flow: the flow control of a WebSocket of the JSON dialect; otherwise None.
     :ivar until_ping: the bytes that may be written before :meth:`ping` must be called.
     :ivar congested: a copy of ``flow.is_congested``, for the fast paths.
@@ -233,14 +234,26 @@ class Output:
         """Add responses that depend on a log index, and keep them back until :meth:`unpark`."""
         self.items.append(Item("parked", data, index, calls))
         self.parked += 1
+        self.unsent += len(data)
+        self.room -= len(data)
 
-    def unpark(self) -> None:
-        """Move the responses that :meth:`park` has held back into the current batch. There must be
-        at least one. The caller must then call :meth:`mark_dirty`."""
-        parked = self.items[-self.parked :]
-        calls = sum(item.calls for item in parked)
-        self.items[-self.parked :] = [Item("parked", _joined(parked), parked[-1].index, calls)]
-        self.parked = 0
+    def unpark(self, before: float = math.inf) -> None:
+        """Move responses that :meth:`park` has held back into the current batch. The caller must
+        then call :meth:`mark_dirty`.
+
+        :param before: a log index. The first response that depends on it stays parked, with all
+            later ones.
+        """
+        start = len(self.items) - self.parked
+        stop = start
+        while stop < len(self.items) and self.items[stop].index < before:
+            stop += 1
+        if released := self.items[start:stop]:
+            data = _joined(released)
+            calls = sum(item.calls for item in released)
+            self.items[start:stop] = [Item("parked", data, released[-1].index, calls)]
+            self.parked -= len(released)
+            self.unsent -= len(data)
 
     @staticmethod
     def end_batches(
@@ -404,14 +417,16 @@ class Output:
     @property
     def is_slow(self) -> bool:
         """Whether the client reads too slowly for its watches, so that they must skip states."""
-        # Direct output is never full, which saves a call for each watcher of a fan-out.
+        # Direct output does not wait for the client, which saves a call for each watcher.
         return self.congested or (not self.direct and self.is_full)
 
     def set_paused(self, paused: bool) -> None:
         """Record that the buffer of the transport has become full, or empty again."""
         self.paused = paused
         if not paused:
-            self.unsent = sum(len(item.data) for item in self.items[: self.ready + self.held])
+            queued = self.items[: self.ready + self.held]
+            parked = self.items[len(self.items) - self.parked :]
+            self.unsent = sum(len(item.data) for item in queued + parked)
         self._update_direct()
 
     def count_buffered(self, size: int) -> None:

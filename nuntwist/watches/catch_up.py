@@ -510,8 +510,7 @@ class CatchUp:
     def _end(self, session: Session, behind: _Behind, is_complete: bool) -> None:
         if self.sessions.get(session) is behind:
             del self.sessions[session]
-            if session not in self._reruns.waiting:
-                self._delivery.unpark(session)
+            self._delivery.unpark(session, self._reruns.first_awaited(session))
         self._release(session, behind, behind.size)
         done, behind.done = behind.done, None
         if done is not None:

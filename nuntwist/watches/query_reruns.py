@@ -7,14 +7,15 @@ within an address, the user. All writes that arrive while a result is queued are
 run.
 
 The response to a write is parked until the stale results of its session have run, or for at most
-``MAX_WAIT``. Every second run serves such a result.
+``MAX_WAIT``. Every second run serves such a result. The session's next writes run meanwhile, so one
+run serves them all, and a steady writer does not fall behind.
 """
 
 from __future__ import annotations
 
 import math
 from collections import OrderedDict, deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from heapq import heappop, heappush
 from itertools import count, islice
@@ -101,18 +102,24 @@ class _Queue:
 
 @dataclass(slots=True)
 class _Wait:
-    """The results for which the responses of a session are parked."""
+    """The results for which the responses of a session are parked.
 
-    results: dict[QueryResult, None]
+    :ivar timer: fires at the first deadline, or earlier.
+    :ivar results: each stale result, with the log index of the first write that it lacks.
+    :ivar writes: the log index and the deadline of each write that waits, oldest first.
+    """
+
     timer: IDelayedCall
+    results: dict[QueryResult, int] = field(default_factory=dict)
+    writes: deque[tuple[int, float]] = field(default_factory=deque)
 
 
 class Reruns:
     """The queue of a node's stale results.
 
     :ivar waiting: the sessions whose responses wait for results.
-    :ivar released: the sessions whose wait has ended. ``ChangeSender`` sends them their results,
-        and then their responses.
+    :ivar released: the sessions with a write whose wait has ended. ``ChangeSender`` sends them
+        their results, and then their responses.
     """
 
     def __init__(
@@ -315,31 +322,59 @@ class Reruns:
     def must_wait(self, session: Session) -> bool:
         """Whether the response to a session's write must be parked, because it has stale results.
         If so, the session appears in ``released`` within ``MAX_WAIT``."""
-        for topic in session.watches.results.values():
-            result = topic.result
-            if not result.match() or result.timer is not None:
-                continue
-            if session not in self.waiting:
-                timer = self._scheduler.call_later(MAX_WAIT, self._release, session)
-                self.waiting[session] = _Wait({}, timer)
-                self.released.pop(session, None)
-                self._scheduler.open_turn()
-            self.waiting[session].results[result] = None
+        results = (topic.result for topic in session.watches.results.values())
+        stale = [result for result in results if result.match() and result.timer is None]
+        if not stale:
+            return False
+        index = self._journal.index
+        deadline = self._scheduler.seconds() + MAX_WAIT
+        if session not in self.waiting:
+            timer = self._scheduler.call_later(MAX_WAIT, self._expire, session, deadline)
+            self.waiting[session] = _Wait(timer)
+            self._scheduler.open_turn()
+        wait = self.waiting[session]
+        # Responses are released by log index, so those of one index share the first deadline.
+        if not wait.writes or wait.writes[-1][0] != index:
+            wait.writes.append((index, deadline))
+        for result in stale:
+            wait.results.setdefault(result, index)
             self._waiters.setdefault(result, {})[session] = None
-            if self._may_run(result):
+            if self._may_run(result) and result not in self._awaited.queued:
                 self._awaited.add(result, self._least_served(result))
-        return session in self.waiting
+        return True
+
+    def first_awaited(self, session: Session) -> float:
+        """Return the log index of a session's first write that still waits for results; infinity
+        if there is none."""
+        wait = self.waiting.get(session)
+        return math.inf if wait is None else wait.writes[0][0]
 
     def _wake_waiters(self, result: QueryResult) -> None:
         for session in self._waiters.pop(result, ()):
-            del self.waiting[session].results[result]
-            if not self.waiting[session].results:
-                self._release(session)
+            results = self.waiting[session].results
+            del results[result]
+            first_lacking = min(results.values(), default=math.inf)
+            self._release(session, before=first_lacking)
 
-    def _release(self, session: Session) -> None:
-        wait = self.waiting.pop(session)
+    def _expire(self, session: Session, deadline: float) -> None:
+        now = max(deadline, self._scheduler.seconds())
+        wait = self.waiting[session]
+        later = (write for write in wait.writes if write[1] > now)
+        index, deadline = next(later, (math.inf, math.inf))
+        self._release(session, before=index)
+        if wait.writes:
+            wait.timer = self._scheduler.call_later(deadline - now, self._expire, session, deadline)
+
+    def _release(self, session: Session, before: float) -> None:
+        """End the wait of a session's writes before a log index."""
+        wait = self.waiting[session]
+        while wait.writes and wait.writes[0][0] < before:
+            wait.writes.popleft()
+            self.released[session] = None
+            self._scheduler.open_turn()
+        if wait.writes:
+            return
+        del self.waiting[session]
         cancel_timer(wait.timer)
         for result in wait.results:
             del self._waiters[result][session]
-        self.released[session] = None
-        self._scheduler.open_turn()

@@ -189,13 +189,18 @@ class ChangeSender:
         """Send a watcher the changes of the call whose response is about to be sent.
 
         :param arguments: the arguments of that call.
-        :return: whether the response must be parked until these changes were sent.
+        :return: whether the response must be parked: until these changes were sent, or because an
+            earlier response is.
         """
-        self.update(session)
-        if not has_written or session not in self.catch_up.sessions:
-            return False
-        written = list(_written_keys(arguments))
-        return self.catch_up.must_wait(session, written, self._is_own_turn(session))
+        must_wait = session.output.parked > 0
+        if not must_wait:
+            self.update(session)
+            if has_written and session in self.catch_up.sessions:
+                written = list(_written_keys(arguments))
+                must_wait = self.catch_up.must_wait(session, written, self._is_own_turn(session))
+        if has_written and session.watches.results:
+            must_wait |= self.reruns.must_wait(session)
+        return must_wait
 
     def heartbeat(self, session: Session) -> bytes:
         """Give an idle session the current position, in a ``changes`` message without changes.
@@ -278,7 +283,7 @@ class ChangeSender:
             if session.watches.count:
                 self.update(session)
             if not self.catch_up.must_wait(session, written=[], may_work=False):
-                self._delivery.unpark(session)
+                self._delivery.unpark(session, self.reruns.first_awaited(session))
 
     def _begin(self, source: ChangeSource) -> _Pass:
         followers: list[Any]
