@@ -10,7 +10,7 @@ from nuntwist.operations.writes import write_calls, write_kinds
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.testing import PageConnection
 from tests.support.memory_nodes.json_node import kind
-from tests.support.memory_nodes.rules import refused, token_of
+from tests.support.memory_nodes.rules import Site, refused, token_of
 from tests.support.memory_sets.deployments import Deployment
 from tests.support.memory_sets.deployments import deployment as deployment
 
@@ -83,13 +83,24 @@ def test_invalid_values_are_decoded_only_until_the_upload_limit_is_reached(
     assert (kinds, len(decoded)) == (["invalid"] * 3 + ["rate_limited"] * 2, 3)
 
 
-def test_a_refused_merge_counts_the_value_that_it_has_read(
-    deployment: Deployment, ann: PageConnection
+@pytest.mark.parametrize(
+    ("held", "sent", "outcome", "charge"),
+    [
+        (7_000, 1, "version", 7_000 / 16),
+        (7_000, 1_000, "version", 1_000),
+        (65_500, 100, "too_large", 65_500 / 16),
+    ],
+)
+def test_a_merge_counts_what_it_sends_but_at_least_a_sixteenth_of_the_value(
+    held: int, sent: int, outcome: str, charge: float
 ) -> None:
-    assert "version" in deployment.call(ann, "set", key="large/1", value={"a": "a" * 65_500})
-    patch = {"b": "b" * 100}
-    kinds = [kind(deployment.call(ann, "merge", key="large/1", value=patch)) for _ in "123"]
-    assert kinds == ["too_large", "too_large", "rate_limited"]
+    site = Site(RULES.replace('schema.type = "object"', 'rate = "1000/second"'))
+    ann = site.visitor("ann")
+    assert "version" in ann.call("set", key="large/1", value={"a": "a" * held})
+    responses = [ann.call("merge", key="large/1", value={"b": "b" * sent}) for _ in range(500)]
+    outcomes = ["version" if "version" in response else kind(response) for response in responses]
+    assert set(outcomes) == {outcome, "rate_limited"}
+    assert outcomes.count(outcome) == pytest.approx((200 * 1024 - held) / charge, rel=0.05)
 
 
 def test_escapes_white_space_and_removals_do_not_count_against_max_bytes(
