@@ -183,6 +183,69 @@ def test_a_write_without_a_response_runs_once_after_a_reload(
     assert tab.run(script) == [111, [], 2, True, 1, False]
 
 
+DRAG = """window.drag = (x) => db.merge("free/@/shape", { x }, { throttle: true }).catch(() => {});
+await start("up"); await db.set("free/@/shape", { x: 0, y: 7 });"""
+ABORT_COMMITS = """const { transaction } = IDBDatabase.prototype;
+IDBDatabase.prototype.transaction = function (...all) {
+  const one = transaction.apply(this, all);
+  one.commit = () => {};
+  queueMicrotask(() => one.abort());
+  return one;
+};"""
+LAST_POSITION = 'await start("up"); await drained(); return db.get("free/@/shape")'
+
+
+def test_an_offline_drag_is_one_record_with_its_last_position(profile: Profile) -> None:
+    tab = profile.tab(
+        f"""{DRAG} await change("down");
+        for (let x = 1; x <= 100; x++) await (drag(x), new Promise((done) => setTimeout(done)));
+        await until(async () => (await records())[0]?.params.value.x === 100);"""
+    )
+    assert tab.run("return [(await records()).length, db.pending]") == [1, 1]
+    assert tab.reload(LAST_POSITION) == {"x": 100, "y": 7}
+
+
+@pytest.mark.parametrize("network", ["down", "up"])
+def test_a_reload_keeps_the_last_position_of_a_drag_whose_last_commit_is_aborted(
+    profile: Profile, network: str
+) -> None:
+    # Online, the first write is sent, and the second waits because its timer never fires.
+    begin = 'await change("down");' if network == "down" else "window.setTimeout = () => {};"
+    tab = profile.tab(
+        f"""{DRAG} await drained(); {begin} drag(1); drag(2);
+        while (!(await records()).some(({{ params }}) => params.value.x === 2));
+        await records(); {ABORT_COMMITS} drag(3);"""
+    )
+    assert tab.reload(LAST_POSITION) == {"x": 3, "y": 7}
+
+
+def test_no_call_is_combined_into_a_write_that_is_being_marked_as_sent(profile: Profile) -> None:
+    tab = profile.tab(
+        f"""{DRAG} await change("down"); drag(1); await stored(1);
+        const {{ transaction }} = IDBDatabase.prototype;
+        IDBDatabase.prototype.transaction = function (...all) {{
+          const isMark = this.name === "nuntwist outbox" && all[2].durability === "strict";
+          if (isMark) window.last ??= Promise.resolve(2).then(drag);
+          return transaction.apply(this, all);
+        }};
+        await change("up"); await until(() => window.last); await last;"""
+    )
+    merges = "sent.filter(({ method }) => method === 'merge')"
+    assert tab.run(f"return {merges}.map(({{ params }}) => params.value.x)") == [1, 2]
+
+
+def test_a_drag_of_an_ephemeral_key_is_combined_but_not_stored(profile: Profile) -> None:
+    tab = profile.tab(
+        f"""{OFFLINE} const options = {{ throttle: true, ephemeral: true, ttl_ms: 60000 }};
+        window.calls = [1, 2, 3].map((x) => db.set("free/@/cursor", x, options));
+        db.set("free/@/other", 1); await stored(1);"""
+    )
+    assert tab.run("return [db.pending, (await records())[0].params.value]") == [2, 1]
+    script = """await change("up"); await Promise.all(calls);
+    return [await db.get("free/@/cursor"), await db.expiresAt("free/@/cursor") > db.now()]"""
+    assert tab.run(script) == [3, True]
+
+
 def test_a_write_is_marked_as_sent_before_it_is_sent(profile: Profile) -> None:
     tab = profile.tab(f'{OFFLINE} db.increment("free/@/n"); await stored(1);')
     assert tab.run('return "sent" in (await records())[0]') is False
