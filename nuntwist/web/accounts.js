@@ -338,7 +338,7 @@ export class Accounts {
     if (localStorage.getItem(FLUSHED_ITEM) === user) return;
     this.#hasBegunFlush = true;
     const guest = connect({ ...this.#settings, token, persist: false });
-    guest.onerror = (error, write) => this.#db.onerror(error, write);
+    guest.onerror = Reflect.get(this.#db, Symbol.for("nuntwist.reportWrite"));
     const closeIfDone = () => {
       // The token has expired, so try again with the next one.
       if (guest.status === "refused") this.#hasBegunFlush = false;

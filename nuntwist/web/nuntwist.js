@@ -17,7 +17,7 @@ import { Uploads } from "./uploads.js";
 import { Users } from "./users.js";
 import { checked, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
 import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, refusePattern, WRITE } from "./values.js";
-import { TRACK_WRITE } from "./values.js";
+import { REPORT_WRITE, TRACK_WRITE } from "./values.js";
 import { Watches } from "./watches.js";
 import { checkOperation } from "./write_kinds.js";
 
@@ -202,6 +202,7 @@ export class Database {
       if (name !== "constructor") methods[name] = methods[name].bind(this);
     }
     methods[TRACK_WRITE] = this.#trackWrite.bind(this);
+    methods[REPORT_WRITE] = this.#report.bind(this);
     const names =
       "database url token user getToken persist outbox storage WebSocket getRandomValues";
     checked({ database: settings?.database }, settings, names);

@@ -7,6 +7,8 @@ export const REMOVE = Symbol("remove");
 
 /** Names the internal method of a database with which a binding reports a write that it delays. */
 export const TRACK_WRITE = Symbol.for("nuntwist.trackWrite");
+/** Names the internal method with which `Accounts` reports a failed write of the former guest. */
+export const REPORT_WRITE = Symbol.for("nuntwist.reportWrite");
 
 /** Generate 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http.
  * @param {(bytes: any) => unknown} [fill] replaces `crypto.getRandomValues` */

@@ -2,6 +2,8 @@
 export declare const REMOVE: unique symbol;
 /** Names the internal method of a database with which a binding reports a write that it delays. */
 export declare const TRACK_WRITE: unique symbol;
+/** Names the internal method with which `Accounts` reports a failed write of the former guest. */
+export declare const REPORT_WRITE: unique symbol;
 /** Generate 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http.
  * @param {(bytes: any) => unknown} [fill] replaces `crypto.getRandomValues` */
 export declare const random: (fill?: (bytes: any) => unknown) => string;

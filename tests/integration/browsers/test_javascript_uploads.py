@@ -82,6 +82,8 @@ const wave = ["RIFF", words(size + 36), "WAVEfmt ", format, "data", words(size)]
 await db.upload("clips/song", new File([...wave, new Uint8Array(size)], "a.wav"));
 const { fileUrl } = db;
 let renewals = 0;
+let renew;
+db.on = (event, listener) => (renew = listener);
 db.fileUrl = async (key) => `${await fileUrl(key)}&renewal=${renewals++}`;
 window.audio = document.body.appendChild(document.createElement("video"));
 audio.muted = true;
@@ -90,7 +92,7 @@ watchFileUrl(db, "clips/song", (url) => (audio.src = url), console.error);
 await loaded();
 audio.currentTime = 60;
 if (args[0]) await audio.play();
-db.onstatus("online");
+renew();
 await loaded();
 return [audio.currentTime >= 60, !audio.paused];
 """

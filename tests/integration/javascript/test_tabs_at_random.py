@@ -14,7 +14,7 @@ from tests.support.processes.harness import wait_until
 
 PLANTED = {
     "repeated": ("outbox.js", "sent && { session, once, sent, retryToken }", "{}"),
-    "lost": ("nuntwist.js", "this.onerror(error, { method, params })", "0"),
+    "lost": ("nuntwist.js", 'this.#events.emit("error", error, { method, params })', "0"),
     "overtaken": ("requests.js", "queue.sort(byStamp)", "queue"),
     "dropped": ("requests.js", "session, backlog }", "session }"),
     "excused": ("requests.js", "sent && request.isUnnumbered", "sent"),

@@ -295,8 +295,8 @@ test("an adopted write whose outcome is unknown is sent again", async (t) => {
   const value = Buffer.from(Y.encodeStateAsUpdate(closed)).toString("base64");
   const write = { method: "set", params: { key: "notes/adopted/updates/1", value } };
   const onerror = (ann.db.onerror = t.mock.fn());
-  ann.db.onerror({ kind: "outcome_unknown", data: {} }, write);
-  assert.equal(onerror.mock.calls[0].arguments[1], write);
+  ann.db[Symbol.for("nuntwist.reportWrite")]({ kind: "outcome_unknown", data: {} }, write);
+  assert.deepEqual(onerror.mock.calls[0].arguments[1], write);
   await until(() => `${ann.text}` === "adopted");
 });
 
