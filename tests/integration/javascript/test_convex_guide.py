@@ -11,7 +11,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from nuntwist.client import Forbidden, Invalid
+from nuntwist.client import Forbidden, Invalid, TooLarge
 from nuntwist.client.testing import TemporaryDatabase, TemporaryNode
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
@@ -26,6 +26,15 @@ def evaluate(context: Context, code: str) -> Any:
     names = {"id": "1", "post": {"title": "New", "topic": "tea"}, "fields": {"topic": None}}
     return eval(code, {"context": context, **names})
 """
+ADD_MORE_POSTS = """
+window.shown = [];
+new MutationObserver((changes) => {
+  shown.push(...changes.map((change) => change.addedNodes[0].data));
+}).observe(document.querySelector("#posts"), { childList: true });
+await addPost("Mate");
+while (drafts.size) await new Promise(requestAnimationFrame);
+await addPost("Too long".repeat(20));
+"""
 
 
 @pytest.fixture(scope="module")
@@ -33,7 +42,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TemporaryNode]:
     folder = tmp_path_factory.mktemp("blog")
     (folder / "public").mkdir()
     (folder / "rules.toml").write_text(RULES)
-    (folder / "functions.py").write_text(blocks(GUIDE, "python")[0] + EVALUATE)
+    functions, add_post, _ = blocks(GUIDE, "python")
+    add_post = add_post.partition("app = App()")[2]
+    (folder / "functions.py").write_text(functions + add_post + EVALUATE)
     (folder / "public/index.html").write_text(blocks(GUIDE, "html")[0])
     (folder / "public/app.js").write_text(blocks(GUIDE, "js")[0])
     node = TemporaryNode(tmp_path_factory.mktemp("node"), folder)
@@ -55,6 +66,47 @@ def test_the_page_shows_the_posts_of_both_windows(browser: Any, db: TemporaryDat
         expect(page.locator("body")).to_have_text("Green tea")
         context.new_page().goto(db.url)
         expect(page.locator("body")).to_have_text("Green tea, Green tea")
+
+
+def test_the_page_shows_the_error_of_its_query(browser: Any, db: TemporaryDatabase) -> None:
+    db.set_rules(RULES.replace("[functions.list_posts]", "[functions.evaluate]"))
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.goto(db.url)
+        expect(page.get_by_role("alert")).to_contain_text("list_posts")
+
+
+def test_a_draft_is_shown_at_once_and_never_twice(browser: Any, db: TemporaryDatabase) -> None:
+    first, with_drafts = blocks(GUIDE, "js")
+    script = "\n".join([*first.splitlines()[:-1], with_drafts, ADD_MORE_POSTS])
+    with browser.new_context() as context:
+        context.route(
+            "**/app.js", lambda route: route.fulfill(body=script, content_type="text/javascript")
+        )
+        page = context.new_page()
+        page.goto(db.url)
+        expect(page.get_by_role("alert")).not_to_be_empty()
+        expect(page.locator("#posts")).to_have_text("Mate, Black tea, Green tea")
+        shown = page.evaluate("shown")
+    assert shown[0].startswith("Mate")
+    assert {text.count("Mate") for text in shown} == {1}
+
+
+def test_the_limits_in_the_table_are_those_of_the_node(db: TemporaryDatabase) -> None:
+    db.set_many({f"shapes/{number}": 1 for number in range(10_001)})
+    db.set("large/0", "a" * 100_000)
+    refusals = {
+        "'a' * (2**20 + 1)": "the limit is 1048576 bytes",
+        "context.query('shapes/*')": "read 10,000 keys",
+        "[context.get('large/0') for _ in range(50)]": "read 4,194,304 bytes",
+        "context.remove_matching('shapes/*')": "write 1,000 keys",
+        "[context.set(f'a/{n}', 'a' * 2**19) for n in range(3)]": "write 1,048,576 bytes",
+    }
+    for code, message in refusals.items():
+        with pytest.raises(TooLarge, match=message):
+            db.call("evaluate", {"code": code})
+    with pytest.raises(TooLarge, match="65536 bytes"):
+        db.visitor().call("create_post", {"title": "a" * 2**16})
 
 
 def test_none_removes_a_field_and_finds_a_missing_one(db: TemporaryDatabase) -> None:
@@ -97,7 +149,7 @@ def test_the_table_of_reads_and_writes(db: TemporaryDatabase) -> None:
 
 def test_moved_posts_keep_their_id_author_and_time(db: TemporaryDatabase, tmp_path: Path) -> None:
     names: dict[str, Any] = {}
-    exec(blocks(GUIDE, "python")[1], names)
+    exec(blocks(GUIDE, "python")[2], names)
     export = tmp_path / "documents.jsonl"
     export.write_text('{"_id": "j57", "_creationTime": 1700.5, "author": "k97", "title": "Tea"}\n')
     ann = db.visitor("ann")
