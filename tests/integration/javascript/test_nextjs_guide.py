@@ -47,11 +47,11 @@ def project(tmp_path: Path) -> Path:
     run(tmp_path, "cp", *map(str, modules.parent.glob("package*.json")), ".")
     add_nuntwist(tmp_path)
     assert nun_db("init", str(tmp_path / "backend"), "--accounts").returncode == 0
-    (tmp_path / "app/stats").mkdir(parents=True)
     with (tmp_path / "backend/functions.py").open("a") as functions:
         functions.writelines(blocks(GUIDE, "python"))
     for block in blocks(GUIDE, "jsx?"):
         name = block.splitlines()[0].removeprefix("// ")
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(block + RECORD_STATES if name == "app/db.js" else block)
     return tmp_path
 
@@ -100,9 +100,15 @@ def keep_a_note(browser: Any, origin: str, code_for: Codes) -> None:
             second.goto(origin)
             expect(second.get_by_role("listitem")).to_have_text(["milk"])
             assert "<p>Notes so far: 1</p>" in second.goto(f"{origin}/stats").text()
+            assert "<p>Notes of ann@example.com: 1</p>" in second.goto(f"{origin}/me").text()
+        cookies = page.context.cookies()
         page.get_by_role("link", name="Sign out").click()
         page.get_by_role("button", name="Sign Out").click()
         expect(page.get_by_text("You are a guest.")).to_be_visible()
+        assert ">Sign in</a>" in page.goto(f"{origin}/me").text()
+        # The cookie of an ended session identifies nobody.
+        page.context.add_cookies(cookies)
+        assert ">Sign in</a>" in page.goto(f"{origin}/me").text()
         # A cancelled sign-in with a provider ends here.
         page.goto(f"{origin}/accounts/start/")
         assert page.url == f"{origin}/accounts/login"
@@ -132,5 +138,7 @@ def test_production(browser: Any, project: Path) -> None:
     ):
         save_token(project, "production", variables | next_variables(node_port))
         start = f"{NEXT} start --hostname 127.0.0.1"
-        with listening(project, port, start, next_variables(node_port)):
+        with listening(
+            project, port, start, next_variables(node_port) | {"ACCOUNTS_ORIGIN": origin}
+        ):
             keep_a_note(browser, origin, mailed_code)
