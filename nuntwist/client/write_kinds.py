@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 
-class WriteKind(NamedTuple):
+class ClientWriteKind(NamedTuple):
     """One kind of write.
 
     :ivar argument: the field from which the node computes the new value; None for a kind that
@@ -19,9 +19,9 @@ class WriteKind(NamedTuple):
 
 
 WRITE_KINDS: Final = {
-    "set": WriteKind("value", replaces=True),
-    "merge": WriteKind("value", replaces=False),
-    "increment": WriteKind("by", replaces=False),
-    "remove": WriteKind(None, replaces=True),
-    "check": WriteKind(None, replaces=False),
+    "set": ClientWriteKind("value", replaces=True),
+    "merge": ClientWriteKind("value", replaces=False),
+    "increment": ClientWriteKind("by", replaces=False),
+    "remove": ClientWriteKind(None, replaces=True),
+    "check": ClientWriteKind(None, replaces=False),
 }

@@ -17,5 +17,6 @@
 
 **To add a kind of write**, add its row to ``write_kinds``: it is then a method of the JSON dialect,
 an ``op`` of transactions and a route of REST. For a classic command, add a row with ``write(…)`` to
-:mod:`nuntwist.protocol.classic.commands`. The clients need a method for it.
+:mod:`nuntwist.protocol.classic.commands`. Each client needs a method for it, and a row in its own
+``write_kinds``.
 """
