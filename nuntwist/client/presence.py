@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
+from functools import partial, reduce
 from typing import Any
 
 from msgspec import Raw, json
@@ -73,7 +73,7 @@ class EphemeralKeys:
         if kind.argument is None or not (before or operation.get("ephemeral")):
             return
         if method == "merge" and before and before.value:
-            value = Raw(json.encode(merged(decode_exactly(before.value), decode_exactly(value))))
+            value = _merged(before.value, value)
         elif method == "merge" or (method == "increment" and bytes(value) == b"null"):
             # The resulting value is unknown: a merge gives only some fields of the object, and an
             # increment returns null if the user may not read the key.
@@ -102,11 +102,18 @@ class EphemeralKeys:
         self._refused = {}
 
     def renew(self) -> None:
-        """Set the keys marked for renewal again, except those with a pending write."""
+        """Set the keys marked for renewal again, except those with a pending write. A pending merge
+        is no reason to wait, because it needs the key."""
         if not self._unrenewed:
             return
-        writes = (request for request in self._requests if request.kind is RequestKind.WRITE)
-        busy = {operation.get("key") for request in writes for operation in request.operations}
+        busy = set()
+        sent_merges = []
+        for request in self._requests:
+            for operation in request.operations if request.kind is RequestKind.WRITE else ():
+                if operation["op"] != "merge":
+                    busy.add(operation.get("key"))
+                elif request.may_be_done:
+                    sent_merges.append(operation)
         for key in [unrenewed for unrenewed in self._unrenewed if unrenewed not in busy]:
             del self._unrenewed[key]
             own = self._own.get(key)
@@ -114,7 +121,9 @@ class EphemeralKeys:
                 continue
             params: dict[str, Any] = {"key": key, "ephemeral": True, "renew": True}
             if own.value:
-                params["value"] = own.value
+                # A merge that has run on the previous connection does not run again.
+                patches = (merge["value"] for merge in sent_merges if merge["key"] == key)
+                params["value"] = reduce(_merged, patches, own.value)
             if own.until is not None:
                 params["ttl_ms"] = round((own.until - self._seconds()) * 1000)
             self._requests.ask("set", params, partial(self._renewed, key, own))
@@ -128,6 +137,10 @@ class EphemeralKeys:
         elif isinstance(outcome, NuntwistError) and self._own.get(key) is own:
             # The key has expired, or another session has overwritten it.
             del self._own[key]
+
+
+def _merged(value: Raw, patch: Raw) -> Raw:
+    return Raw(json.encode(merged(decode_exactly(value), decode_exactly(patch))))
 
 
 def _learn(own: _EphemeralKey, outcome: Body | NuntwistError) -> None:

@@ -107,18 +107,25 @@ export class Presence {
     }
   }
 
-  /** Restore the ephemeral keys after a reconnect, except those with a pending write. */
+  /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending merge
+   * is no reason to wait, because it needs the key. */
   renew() {
     if (!this.#unrenewed.size) return;
-    const operations = [...this.#requests.waiting.values()].flatMap(operationsOf);
-    const written = new Set(operations.map(({ key }) => key));
+    const requests = [...this.#requests.waiting.values()];
+    const operations = requests.flatMap(operationsOf);
+    const written = new Set(operations.filter(({ op }) => op !== "merge").map(({ key }) => key));
     for (const key of this.#unrenewed) {
       if (written.has(key)) continue;
       this.#unrenewed.delete(key);
       const own = this.owned.get(key);
       if (!own) continue;
+      let { value } = own;
+      // A merge that has run on the previous socket does not run again.
+      for (const sent of requests.filter((request) => request.sent).flatMap(operationsOf)) {
+        if (sent.key === key && value !== undefined) value = merged(value, sent.value);
+      }
       const ttl_ms = own.until ? own.until - Date.now() : undefined;
-      const params = { key, value: own.value, ttl_ms, ephemeral: true, renew: true };
+      const params = { key, value, ttl_ms, ephemeral: true, renew: true };
       this.#connection.ask("set", params).catch((error) => {
         if (isTemporary(error)) {
           setTimeout(() => {
