@@ -118,8 +118,8 @@ class Reruns:
     """The queue of a node's stale results.
 
     :ivar waiting: the sessions whose responses wait for results.
-    :ivar released: the sessions with a write whose wait has ended. ``ChangeSender`` sends them
-        their results, and then their responses.
+    :ivar released: the sessions with a write whose wait has ended, although later writes may still
+        wait. ``ChangeSender`` sends them their results, and then their responses.
     """
 
     def __init__(
@@ -319,9 +319,9 @@ class Reruns:
 
     # -- a session's own writes --------------------------------------------------------------
 
-    def must_wait(self, session: Session) -> bool:
-        """Whether the response to a session's write must be parked, because it has stale results.
-        If so, the session appears in ``released`` within ``MAX_WAIT``."""
+    def await_results(self, session: Session) -> bool:
+        """Make a session's latest write wait for its stale results, and return whether there are
+        any. If so, the session appears in ``released`` within ``MAX_WAIT``."""
         results = (topic.result for topic in session.watches.results.values())
         stale = [result for result in results if result.match() and result.timer is None]
         if not stale:
@@ -357,13 +357,14 @@ class Reruns:
             self._release(session, before=first_lacking)
 
     def _expire(self, session: Session, deadline: float) -> None:
+        # A timer may fire slightly early, or so late that further deadlines have passed.
         now = max(deadline, self._scheduler.seconds())
         wait = self.waiting[session]
         later = (write for write in wait.writes if write[1] > now)
-        index, deadline = next(later, (math.inf, math.inf))
+        index, due = next(later, (math.inf, math.inf))
         self._release(session, before=index)
         if wait.writes:
-            wait.timer = self._scheduler.call_later(deadline - now, self._expire, session, deadline)
+            wait.timer = self._scheduler.call_later(due - now, self._expire, session, due)
 
     def _release(self, session: Session, before: float) -> None:
         """End the wait of a session's writes before a log index."""

@@ -192,15 +192,14 @@ class ChangeSender:
         :return: whether the response must be parked: until these changes were sent, or because an
             earlier response is.
         """
-        must_wait = session.output.parked > 0
-        if not must_wait:
-            self.update(session)
-            if has_written and session in self.catch_up.sessions:
-                written = list(_written_keys(arguments))
-                must_wait = self.catch_up.must_wait(session, written, self._is_own_turn(session))
+        self.update(session)
+        must_wait = False
+        if has_written and session in self.catch_up.sessions:
+            written = list(_written_keys(arguments))
+            must_wait = self.catch_up.must_wait(session, written, self._is_own_turn(session))
         if has_written and session.watches.results:
-            must_wait |= self.reruns.must_wait(session)
-        return must_wait
+            must_wait |= self.reruns.await_results(session)
+        return must_wait or session.output.parked > 0
 
     def heartbeat(self, session: Session) -> bytes:
         """Give an idle session the current position, in a ``changes`` message without changes.

@@ -124,3 +124,14 @@ def test_parked_responses_count_as_unsent_output_and_stop_the_writes_at_its_limi
     assert 1_000 < output.unsent < 1_200
     canvas.run(3)
     assert (len(canvas.responses), output.unsent) == (100, 0)
+
+
+@pytest.mark.parametrize("write", WRITES)
+def test_a_write_behind_parked_responses_sends_its_keys_at_once(write: str) -> None:
+    canvas = Canvas(run_seconds=0.01, results=30)
+    call(canvas.page, "watch", patterns=["x"])
+    for x in (1, 2):
+        canvas.send(x, *WRITES[write](x))
+    canvas.node.node.pipeline.batches.commit()
+    sent = [message["params"]["changes"] for message in canvas.page.messages()]
+    assert [change["value"] for changes in sent for change in changes] == [1, 2]
