@@ -247,6 +247,7 @@ export class Database {
     if (typeof (login.token ?? "") !== "string") {
       return Promise.reject(invalid("token", "must be a string or a function"));
     }
+    this.#session.requests.releaseThrottled();
     this.#settings = { ...otherSettings, ...login };
     // While not online, assume the user who last logged in with this kind of credential. While
     // online, do not guess: the login will soon identify the user, who is probably a different one.
@@ -289,6 +290,7 @@ export class Database {
    * those saved in the browser's storage (the outbox) are sent when the same user next opens the
    * application. */
   close() {
+    this.#session.requests.releaseThrottled();
     this.#session.connection.end("closed", failure("closed", "the connection was closed"));
   }
 
@@ -639,7 +641,7 @@ export class Database {
     const { throttle, signal, ...given } = checked({ key, value }, options, `${WRITE} throttle`);
     const params = copyOf(given);
     if (throttle) checkThrottled(method, { ...params, signal });
-    return this.#submit({ method, params, isThrottled: !!throttle }, signal);
+    return this.#submit({ method, params, mayThrottle: true, isThrottled: !!throttle }, signal);
   }
 
   /** @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */

@@ -22,7 +22,7 @@
 // The Python client has the same states, in nuntwist/client/requests.py.
 
 import { abortReason, failure, NuntwistError } from "./errors.js";
-import { Throttle } from "./throttle.js";
+import { Throttle, ThrottleAdvice } from "./throttle.js";
 import { WRITE_KINDS } from "./write_kinds.js";
 
 /** @import { Connection } from "./connection.js" */
@@ -38,9 +38,11 @@ import { WRITE_KINDS } from "./write_kinds.js";
  * @property {boolean} [isUnnumbered] Whether it gets no sequence number and is never retried.
  * @property {boolean} [isStored] Whether it is a write that the outbox stores.
  * @property {boolean} [isUpdate] Whether it is an attempt of an `update`.
- * @property {boolean} [isThrottled] Whether it has the option `throttle`; undefined if it cannot.
- * @property {boolean} [isBacklog] Whether it is a write that is throttled or has waited for a
- *   connection, or is behind such a write. A rate limit then delays it and does not fail it. */
+ * @property {boolean} [mayThrottle] Whether its method has the option `throttle`.
+ * @property {boolean} [isThrottled] Whether that option is on. A rate limit then delays it, which
+ *   begins a backlog.
+ * @property {boolean} [isBacklog] Whether it is a write that has waited for a connection, or is
+ *   behind a write that waits. A rate limit then delays it and does not fail it. */
 /** What a retry must know about the earlier attempts. The outbox stores these fields with a write.
  * @typedef {object} Attempts
  * @property {number} [once] The sequence number of a write. It never changes after it is assigned.
@@ -107,6 +109,7 @@ export class Requests {
   #connection;
   #outbox;
   #throttle = new Throttle(() => this.send());
+  #advice = new ThrottleAdvice();
   #beforeSending;
   #onCall;
   /** The timer that ends the pause after a rate limit. @type {any} */
@@ -164,6 +167,7 @@ export class Requests {
       this.waiting.set(request.id, request);
       this.#queue.add(request);
       this.#throttle.add(request);
+      if (!call.isThrottled && call.mayThrottle) this.#advice.count(request);
       this.send();
       if (call.method === "publish") this.#passThrottled(request);
       if (call.isStored && this.waiting.has(request.id)) this.#outbox.add(request);
@@ -237,7 +241,7 @@ export class Requests {
     this.waiting.delete(id);
     this.#queue.delete(request);
     if (!error) this.#outbox.remove(request);
-    if (kind === "rate_limited") this.#throttle.noteRefusal(request);
+    if (kind === "rate_limited") this.#advice.noteRefusal(request);
     if (request.once) this.#maxInFlight = Math.min(MAX_IN_FLIGHT, this.#maxInFlight + 1);
     // A node that is unavailable refuses a retry without checking whether the first attempt ran, so
     // the outcome is unknown.
@@ -344,10 +348,10 @@ export class Requests {
   /** Return whether a new write belongs to the backlog. If the write starts a backlog, the requests
    * before it join too, because a backlog is always the front of the queue.
    * @param {Call} call */
-  #joinBacklog({ isBacklog, isThrottled }) {
+  #joinBacklog({ isBacklog }) {
     if (this.hasBacklog()) return true;
-    if (isBacklog || isThrottled) this.makeBacklog();
-    return isBacklog || isThrottled;
+    if (isBacklog) this.makeBacklog();
+    return isBacklog;
   }
 
   /** Mark the pending requests, so that a rate limit delays them and does not fail them. */
@@ -370,7 +374,8 @@ export class Requests {
     if (request.state === "resent") request.sent = Date.now();
     request.state = "queued";
     if (!this.#queue.has(request)) this.#queue = new Set(this.waiting.values());
-    if (pause) this.#throttle.noteDelay(request);
+    if (request.isThrottled) this.makeBacklog();
+    if (pause) this.#advice.noteDelay(request);
     // The node refuses all writes behind this one too, so begin again with one at a time.
     this.#maxInFlight = 1;
     this.#pause ??= setTimeout(() => {
@@ -493,9 +498,10 @@ export class Requests {
   /** Build the extra request parameters, such as the sequence number, that let the node run a write
    * exactly once and in order.
    * @param {Request} request @param {number} once @param {number} answered */
-  #numberingOf({ sent, retryToken, session, isBacklog }, once, answered) {
+  #numberingOf({ sent, retryToken, session, isBacklog, isThrottled }, once, answered) {
     // Only clients that are subject to access rules have rate limits, and so need `backlog`.
-    const backlog = (isBacklog && this.#connection.login.rights === "rules") || undefined;
+    const mayWait = isBacklog || isThrottled;
+    const backlog = (mayWait && this.#connection.login.rights === "rules") || undefined;
     const age = sent ? Math.round(Date.now() - sent) : 0;
     const isLate = age > REPEAT_MS;
     const retry_token = sent && retryToken;

@@ -91,6 +91,8 @@ export class Session {
       () => this.presence.renew(),
       events.onCall,
     );
+    // Without an outbox, a throttled write that still waits would be lost with the page.
+    this.connection.on("pagehide", () => this.requests.releaseThrottled());
     /** @type {Presence} */
     this.presence = new Presence(this.connection, this.requests);
     /** @type {State} */

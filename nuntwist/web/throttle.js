@@ -8,6 +8,9 @@ import { isObject } from "./values.js";
 
 /** With `throttle`, one write or message of a key is sent in this interval. */
 export const THROTTLE_MS = 50;
+/** A key waits while this many of its writes have no response, so that a slow line does not fill
+ * with outdated values. */
+const MAX_UNANSWERED = 10;
 /** This many writes of a key within BURST_MS are a burst, for which the console suggests the option. */
 const BURST_WRITES = 3;
 const BURST_MS = 1000;
@@ -49,14 +52,6 @@ export class Throttle {
   /** The keys that were sent in this task. They share a timer, so that their next writes are stored
    * and sent together too. @type {string[] | undefined} */
   #sentNow;
-  /** How often each key was written without `throttle` since `#countedSince`.
-   * @type {Map<string, number>} */
-  #counts = new Map();
-  #countedSince = 0;
-  /** @type {WeakSet<Request>} */
-  #inBurst = new WeakSet();
-  #hasWarnedOfDelay = false;
-  #hasWarnedOfBurst = false;
 
   /** @param {() => void} onDue Called when an interval has ended. */
   constructor(onDue) {
@@ -65,10 +60,9 @@ export class Throttle {
 
   /** Record a new request. @param {Request} request */
   add(request) {
-    // If the key has an open write that could not take this call, that one no longer waits.
+    // A key has one open write. If this call could not be combined into it, replacing it closes it.
     if (request.isThrottled) this.#open.set(request.params.key, request);
     else if (request.method !== "publish") this.closeAll();
-    if (request.isThrottled === false) this.#count(request);
   }
 
   /** Find the open write into which a throttled call can be combined, and the value of both.
@@ -83,15 +77,15 @@ export class Throttle {
     return value === undefined ? undefined : { request, value };
   }
 
-  /** Whether a request must wait for the interval of its key.
-   * @param {Request} request
-   * @param {Request[]} earlier the writes before it. The interval of an unsent one is yet to begin. */
+  /** Whether an open write must still wait.
+   * @param {Request} request @param {Request[]} earlier the writes before it, which have no response */
   holds(request, earlier) {
     const { key } = request.params;
     if (this.#open.get(key) !== request) return false;
-    const isUnsent = (/** @type {Request} */ { state, params }) =>
-      state === "queued" && params.key === key;
-    return this.#intervals.has(key) || earlier.some(isUnsent);
+    const ofKey = earlier.filter(({ params }) => params.key === key);
+    // An earlier write that waits for the outbox begins the key's interval when it is sent.
+    const hasUnsent = ofKey.some(({ state }) => state === "queued");
+    return this.#intervals.has(key) || hasUnsent || ofKey.length >= MAX_UNANSWERED;
   }
 
   /** Combine no more calls into a write, because it is about to be sent. @param {Request} request */
@@ -111,26 +105,6 @@ export class Throttle {
     this.#intervals.set(key, keys);
   }
 
-  /** Warn once that a rate limit delays throttled writes. @param {Request} request */
-  noteDelay({ isThrottled, params }) {
-    if (!isThrottled || this.#hasWarnedOfDelay) return;
-    this.#hasWarnedOfDelay = true;
-    console.warn(
-      `nuntwist: a rate limit delays the throttled writes of ${params.key}:`,
-      'each key that is dragged needs 20 a second of "rate" in the rules, and their bytes of "upload"',
-    );
-  }
-
-  /** Suggest the option once, if a rate limit has refused a burst. @param {Request} request */
-  noteRefusal(request) {
-    if (!this.#inBurst.has(request) || this.#hasWarnedOfBurst) return;
-    this.#hasWarnedOfBurst = true;
-    console.warn(
-      `nuntwist: a rate limit has refused a burst of writes to ${request.params.key}:`,
-      `if only the last value matters, pass { throttle: true } to ${request.method}`,
-    );
-  }
-
   #beginInterval() {
     /** @type {string[]} */
     const keys = [];
@@ -144,9 +118,21 @@ export class Throttle {
     }, THROTTLE_MS);
     return keys;
   }
+}
 
-  /** @param {Request} request */
-  #count(request) {
+/** Tells the developer once what a rate limit does to a drag, and what helps. */
+export class ThrottleAdvice {
+  /** How often each key was written without `throttle` since `#countedSince`.
+   * @type {Map<string, number>} */
+  #counts = new Map();
+  #countedSince = 0;
+  /** @type {WeakSet<Request>} */
+  #inBurst = new WeakSet();
+  #hasWarnedOfDelay = false;
+  #hasWarnedOfBurst = false;
+
+  /** Record a `set` or `merge` without the option. @param {Request} request */
+  count(request) {
     if (request.stamp > this.#countedSince + BURST_MS) {
       this.#counts.clear();
       this.#countedSince = request.stamp;
@@ -154,5 +140,26 @@ export class Throttle {
     const count = (this.#counts.get(request.params.key) ?? 0) + 1;
     this.#counts.set(request.params.key, count);
     if (count >= BURST_WRITES) this.#inBurst.add(request);
+  }
+
+  /** Warn once that a rate limit delays throttled writes. @param {Request} request */
+  noteDelay({ isThrottled, params }) {
+    if (!isThrottled || this.#hasWarnedOfDelay) return;
+    this.#hasWarnedOfDelay = true;
+    console.warn(
+      `nuntwist: a rate limit delays the throttled writes of ${params.key}:`,
+      'raise "rate" in the rules to 20 a second for each dragged key, or "upload" for large values;',
+      "and make no other calls during a drag",
+    );
+  }
+
+  /** Suggest the option once, if a rate limit has refused a burst. @param {Request} request */
+  noteRefusal(request) {
+    if (!this.#inBurst.has(request) || this.#hasWarnedOfBurst) return;
+    this.#hasWarnedOfBurst = true;
+    console.warn(
+      `nuntwist: a rate limit has refused a burst of writes to ${request.params.key}:`,
+      `if only the last value matters, pass { throttle: true } to ${request.method}`,
+    );
   }
 }

@@ -24,7 +24,8 @@ export declare class Presence {
     /** Record what a request has done to the ephemeral keys.
      * @param {Request} request @param {any} result */
     record(request: Request, result: any): void;
-    /** Restore the ephemeral keys after a reconnect, except those with a pending write. */
+    /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending merge
+     * is no reason to wait, because it needs the key. */
     renew(): void;
     /** Send a message once, when there is a connection.
      * @param {{key: string, value: any}} params @param {AbortSignal} [signal] */

@@ -33,12 +33,17 @@ export type Call = {
      */
     isUpdate?: boolean;
     /**
-     * Whether it has the option `throttle`; undefined if it cannot.
+     * Whether its method has the option `throttle`.
+     */
+    mayThrottle?: boolean;
+    /**
+     * Whether that option is on. A rate limit then delays it, which
+     * begins a backlog.
      */
     isThrottled?: boolean;
     /**
-     * Whether it is a write that is throttled or has waited for a
-     * connection, or is behind such a write. A rate limit then delays it and does not fail it.
+     * Whether it is a write that has waited for a connection, or is
+     * behind a write that waits. A rate limit then delays it and does not fail it.
      */
     isBacklog?: boolean;
 };

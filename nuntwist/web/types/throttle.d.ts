@@ -18,9 +18,8 @@ export declare class Throttle {
         request: Request;
         value: any;
     } | undefined;
-    /** Whether a request must wait for the interval of its key.
-     * @param {Request} request
-     * @param {Request[]} earlier the writes before it. The interval of an unsent one is yet to begin. */
+    /** Whether an open write must still wait.
+     * @param {Request} request @param {Request[]} earlier the writes before it, which have no response */
     holds(request: Request, earlier: Request[]): boolean;
     /** Combine no more calls into a write, because it is about to be sent. @param {Request} request */
     close(request: Request): void;
@@ -28,6 +27,12 @@ export declare class Throttle {
     closeAll(): void;
     /** Begin the interval of a key. @param {string} key */
     noteSent(key: string): void;
+}
+/** Tells the developer once what a rate limit does to a drag, and what helps. */
+export declare class ThrottleAdvice {
+    #private;
+    /** Record a `set` or `merge` without the option. @param {Request} request */
+    count(request: Request): void;
     /** Warn once that a rate limit delays throttled writes. @param {Request} request */
     noteDelay({ isThrottled, params }: Request): void;
     /** Suggest the option once, if a rate limit has refused a burst. @param {Request} request */

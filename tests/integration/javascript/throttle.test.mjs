@@ -200,3 +200,36 @@ test("a call after the end of the session is not combined into a failed write", 
   db.close();
   await assert.rejects(db.merge("shapes/a", { x: 3 }, THROTTLE), { kind: "closed" });
 });
+
+test("the end of the session sends the waiting call first", async (t) => {
+  const { db, move, taken } = await canvas(t);
+  for (const x of [1, 2, 3]) move("a", { x });
+  db.close();
+  assert.deepEqual(taken().map(([, , { x }]) => x), [1, 3]);
+});
+
+test("another write may wait for a rate limit only after that has delayed a throttled one", async (t) => {
+  const { node, db, move, wait } = await canvas(t);
+  t.mock.method(console, "warn", ignore);
+  move("a", { x: 1 });
+  db.set("chat/1", "hello").catch(ignore);
+  const [first, second] = node.requests.splice(0);
+  assert.deepEqual([first.params.backlog, second.params.backlog], [true, undefined]);
+  for (const [{ id }, retry_after_ms] of [[first, 20], [second, 0]]) {
+    await node.send({ id, error: { data: { kind: "rate_limited", retry: true, retry_after_ms } } });
+  }
+  await wait(20);
+  await node.respond({});
+  assert.deepEqual(node.requests.map(({ params }) => [params.key, params.backlog]), [["chat/1", true]]);
+});
+
+test("a line that is too slow gets at most ten values of a key, and then the newest", async (t) => {
+  const { node, move, wait } = await canvas(t);
+  for (let x = 1; x <= 30; x++) {
+    move("a", { x });
+    await wait(50);
+  }
+  assert.equal(node.requests.length, 10);
+  await node.respond({});
+  assert.deepEqual(node.requests.at(-1).params.value, { x: 30 });
+});
