@@ -37,6 +37,7 @@ from tests.support.servers.postgresql import Postgres
 PHONE = 0
 PASSWORD = "a-long-password"
 HTTP_PORT, TLS_PORT, PROXY_PORT = 3013, 3443, 8080
+SECOND_INSTANCE_PORT = 4013
 RULES = """
 auth.anonymous = "600/hour"
 
@@ -111,13 +112,22 @@ class Scene:
         (self._app / "rules.toml").write_text(RULES)
         (self._app / "functions.py").write_text(FUNCTIONS)
 
+    def write(self, name: str, text: str) -> None:
+        """Add or replace a file of the application. Call this before :meth:`serve`."""
+        (self._app / name).write_text(text)
+
     def serve(self, kind: str = "node") -> None:
-        """Start what the page connects to: a ``node``, ``worker``, ``reader`` or ``instance``."""
+        """Start what the page connects to.
+
+        :param kind: ``node``, ``worker``, ``reader``, ``instance``, or ``instances`` for two.
+        """
         Authority(self._directory / "ca").issue(self._directory)
         keys = f"privateKey={self._directory}/key.pem:certKey={self._directory}/cert.pem"
         variables = {"NUN_HTTP_ADDR": f"0.0.0.0:{HTTP_PORT},ssl:{TLS_PORT}:{keys}"}
         if kind == "instance":
-            self._start_instance()
+            self._start_instances(HTTP_PORT)
+        elif kind == "instances":
+            self._start_instances(HTTP_PORT, SECOND_INSTANCE_PORT)
         elif kind == "reader":
             variables["NUN_REPLICATE_ADDR"] = "127.0.0.1:3014"
             addresses = {"NUN_HTTP_ADDR": "127.0.0.1:0", "NUN_TCP_ADDR": "127.0.0.1:3014"}
@@ -129,10 +139,10 @@ class Scene:
         else:
             self._start_node("node", variables)
         url = f"http://127.0.0.1:{HTTP_PORT}"
-        if kind != "instance":
+        if kind not in ("instance", "instances"):
             admin = Admin(url, USER, PASSWORD, timeout=LIMIT)
             admin.create_database("app", "tok")
-            admin.set_rules("app", RULES)
+            admin.set_rules("app", (self._app / "rules.toml").read_text())
         self.back_end = connect(url, "app", user=USER, token=PASSWORD, timeout=LIMIT)
         self._stack.enter_context(self.back_end)
         self.back_end.set("board/0", {})
@@ -145,15 +155,17 @@ class Scene:
         wait_until(lambda: "is ready" in node.log, "the node")
         return node
 
-    def _start_instance(self) -> None:
+    def _start_instances(self, *ports: int) -> None:
         settings = {
             "NUN_USER": USER,
             "NUN_PWD": PASSWORD,
             "NUN_CLUSTER_SECRET": "the-secret-of-the-instances",
             "NUN_OPLOG": self._stack.enter_context(Postgres()).url,
         }
-        instance = Served(self._app, self._directory / "instance", "0.0.0.0", HTTP_PORT, **settings)
-        self._stack.enter_context(instance).ready()
+        for port in ports:
+            directory = self._directory / f"instance-{port}"
+            instance = Served(self._app, directory, "0.0.0.0", port, **settings)
+            self._stack.enter_context(instance).ready()
 
     def route(self, path: str) -> str:
         """Return the URL of the node for the page: ``direct``, ``tls``, ``caddy`` or ``nginx``."""
