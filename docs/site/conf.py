@@ -8,6 +8,7 @@ import html
 import re
 from pathlib import Path
 
+from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
 
 from nuntwist import __version__
@@ -110,3 +111,5 @@ def setup(app: Sphinx) -> None:
     """Register the hooks."""
     app.connect("html-page-context", _load_mermaid)
     app.connect("source-read", _adapt)
+    # Pygments has no lexer for Svelte, and those for HTML and Vue fail at its braces.
+    app.add_lexer("svelte", TextLexer)

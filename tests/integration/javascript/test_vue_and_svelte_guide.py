@@ -120,7 +120,7 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     project = tmp_path_factory.mktemp("shopping")
     source = project / "src"
     source.mkdir()
-    for block in blocks(GUIDE, "(?:js|html)"):
+    for block in blocks(GUIDE, "(?:js|vue|svelte)"):
         if wrong := re.match(r"// Wrong: this (\w+)", block):
             framework = wrong[1].lower()
             component = LOOP_COMPONENT[framework].replace("EXAMPLE", block)
