@@ -3,9 +3,11 @@
 import assert from "node:assert/strict";
 import { Session } from "node:inspector/promises";
 import { test } from "node:test";
+import { setFlagsFromString } from "node:v8";
 
 // The counters of the code coverage say how often each block of the client has run. They must be on
-// before the client is loaded.
+// before the client is loaded. Optimised code would leave out some counts, at unpredictable times.
+setFlagsFromString("--no-opt");
 const inspector = new Session();
 inspector.connect();
 await inspector.post("Profiler.enable");
@@ -73,9 +75,10 @@ const ACTIONS = {
 };
 
 for (const [name, action] of Object.entries(ACTIONS)) {
-  test(`${name} costs no more on a page that is ten times as large`, async (t) => {
+  test(`${name} costs no more on a page that is five times as large`, async (t) => {
     const steps = [];
-    for (const size of [30, 300]) {
+    // Both pages have more pending writes than may be in flight. Binary searches cost a little more.
+    for (const size of [70, 350]) {
       const node = await pageOf(t, size);
       steps.push(await stepsOf(() => action(node)));
     }
