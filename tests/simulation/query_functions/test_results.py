@@ -222,7 +222,7 @@ PLANTED: dict[str, Any] = {
     "lookups of require are not recorded": (QueryContext, "_record_lookup", lambda *_: None),
     "ranges are not recorded": (QueryResult, "follow", _only_key_index),
     "the read set is never replaced": (QueryResult, "follow", _only_first_reads),
-    "a response does not wait": (query_reruns.Reruns, "must_wait", lambda *_: False),
+    "a response does not wait": (query_reruns.Reruns, "await_results", lambda *_: False),
 }
 
 
