@@ -23,6 +23,8 @@ from tests.support.processes.steady import steadily
 ROUNDS = 3
 UNKNOWN = (b"error outcome unknown", b"error no primary")
 """The errors that a client gets from a node that is no longer the primary."""
+REFUSED_READ = (*UNKNOWN, b"error unavailable")
+"""A read may also find the node while it catches up with the new primary."""
 
 
 @pytest.fixture(scope="module")
@@ -118,7 +120,7 @@ def test_a_primary_that_was_paused_and_replaced_serves_no_stale_read(nodes: Node
             nodes.go_on(before)
             began = time.monotonic()
             *_, output, closing = [b"", *reader.response()]
-            assert (output == b"value new%d\n" % number) or closing.startswith(UNKNOWN)
+            assert (output == b"value new%d\n" % number) or closing.startswith(REFUSED_READ)
             for writer in writers:
                 (response,) = writer.response()
                 assert response == b"ok \n" or response.startswith(UNKNOWN)
