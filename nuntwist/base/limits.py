@@ -203,6 +203,8 @@ RESOLVED_SECONDS: Final = 86_400.0
 class Limits:
     """The limits of a node.
 
+    A limit on writes needs a check in the writer and in both fast paths, which bypass the writer.
+
     :ivar line: bytes of one command, WebSocket message or HTTP command.
     :ivar key: bytes of a key that is set or watched.
     :ivar quota: the maximum size of each database.

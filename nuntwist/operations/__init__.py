@@ -8,7 +8,7 @@ with ``waits`` may return a Deferred. A response is held back until clients may 
 written so far, so that it reveals no write that could still be lost. This does not apply if its
 operation declares ``sets_index`` or ``reads=False``.
 
-- ``writes/``             all writes of keys
+- ``writes/``             writes of keys, except those that a fast path of the pipeline runs
 - ``reads``, ``watches``  keys, listings and subscriptions
 - ``wildcards``           refuses a ``*`` that would silently match nothing
 - ``prefix_mistakes``     warns of a pattern or a prefix that misses its key template

@@ -1,8 +1,12 @@
-"""All writes of keys. They pass the same steps, whatever dialect, plugin or timer they come from::
+"""The general path for writes of keys. Its steps are the same for each dialect, plugin and timer::
 
     authorise ──▶ condition ──▶ compute ──▶ validate ──▶ quota ──▶ apply
 
-- ``writer``       runs these steps
+**Plain writes bypass this folder.** In a database without rules, validators, links or files,
+:mod:`nuntwist.pipeline.fast_path` and :mod:`nuntwist.pipeline.fast_path_json` apply a plain ``set``
+or a classic ``increment`` themselves. The header of ``writer`` lists the other exceptions.
+
+- ``writer``       runs the steps
 - ``plan``         the author of a write, and the changes that are planned before any is applied
 - ``conditions``   versions, and whether a key must exist
 - ``write_kinds``  ``set``, ``merge``, ``increment``, ``remove``: their rights and new values
@@ -19,4 +23,8 @@
 an ``op`` of transactions and a route of REST. For a classic command, add a row with ``write(…)`` to
 :mod:`nuntwist.protocol.classic.commands`. Each client needs a method for it, and a row in its own
 ``write_kinds``.
+
+**To add a limit or another check**, put it in ``writer``, and make both fast paths leave the writes
+that it refuses to the general path. tests/unit/pipeline/test_fast_path_limits.py needs an entry for
+each field of ``Limits`` and each kind of write.
 """

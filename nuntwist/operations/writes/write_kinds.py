@@ -1,7 +1,8 @@
 """The kinds of writes: for each, the right that it needs and how its new value is computed.
 
 Each row of ``KINDS`` becomes a method of the JSON dialect, an ``op`` of transactions and a route of
-REST. The writer applies conditions, lifetimes, validators and quotas to every kind.
+REST. The writer applies conditions, lifetimes, validators and quotas to every kind. The fast paths
+do not read this table: they have their own code for a plain ``set`` and a classic ``increment``.
 """
 
 from __future__ import annotations

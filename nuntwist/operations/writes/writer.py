@@ -1,4 +1,4 @@
-"""The one function that decides writes of keys: :meth:`Writer.write`.
+"""The function that decides writes of keys on the general path: :meth:`Writer.write`.
 
 The writes of both dialects, REST, arbiters, expiry and plugins come here. Each write is first
 turned into a planned change, without touching the database::
@@ -14,9 +14,13 @@ fail after the first change, because memory is never rolled back.
 In a database that is linked to other sites, each write gets its unique id (replica id and log
 index) here.
 
-Two kinds of code bypass this module. Restores, replication and links apply entries that were
-already decided. The fast paths (:mod:`nuntwist.pipeline.fast_path`) do plain writes themselves in a
-database without rules, validators or links, so a change here may be needed there too.
+Three kinds of code bypass this module:
+
+- The fast paths (:mod:`nuntwist.pipeline.fast_path`, :mod:`nuntwist.pipeline.fast_path_json`) do
+  plain writes themselves in a database without rules, validators, links or files. A check that is
+  added only here does not apply to those writes.
+- Restores, replication and links apply entries that were already decided.
+- The node stores some records of its own directly, such as saved responses and those of files.
 """
 
 from __future__ import annotations
@@ -102,7 +106,7 @@ _logger = Logger()
 
 @dataclass(eq=False)
 class Writer:
-    """Checks and applies all writes of keys on a node."""
+    """Checks and applies the writes of keys that take the general path."""
 
     catalogue: Catalogue
     state: StateMachine
