@@ -10,7 +10,7 @@ from importlib import import_module
 __version__ = "2.4.0"
 
 _MODULES = {
-    "LocalDatabase": "nuntwist.operations.in_process.local_database",
+    "LocalDatabase": "nuntwist.plugin_arguments.local_database",
     "NodeConfig": "nuntwist.config",
     "NodeService": "nuntwist.composition",
     "make_tac_service": "nuntwist.tap",

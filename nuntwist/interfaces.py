@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 from zope.interface import Attribute, Interface
 
@@ -32,7 +32,12 @@ if TYPE_CHECKING:
     from twisted.internet.base import ReactorBase
     from twisted.internet.defer import Deferred
 
-    from nuntwist.plugins import Changes, LocalDatabase, OplogSetup, ProposedWrite, StorageSetup
+    from nuntwist.base.file_access import InThread
+    from nuntwist.config import NodeConfig
+    from nuntwist.plugin_arguments.changes import Changes
+    from nuntwist.plugin_arguments.local_database import LocalDatabase
+    from nuntwist.plugin_arguments.proposed_write import ProposedWrite
+    from nuntwist.plugin_arguments.storage_setup import StorageSetup
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,6 +278,28 @@ class IOplog(Interface):
             log. If it raises OSError, the process exits.
         :raise StorageUnavailable: if the log cannot be replaced now; nothing has changed.
         """
+
+
+@dataclass(frozen=True, slots=True)
+class OplogSetup:
+    """The parts of a node that a log may use.
+
+    :ivar config: the settings, such as ``dbs_dir``, ``durability`` and ``max_oplog_bytes``.
+    :ivar node_id: the id of the node, for ``encode_record``.
+    :ivar is_worker: whether this is a worker process. It gets an empty ``config.dbs_dir`` of its
+        own at each start, and its log must begin empty too.
+    :ivar in_thread: ``in_thread(function, *arguments)`` returns a Deferred of the call's result.
+        Two calls may run at once.
+    :ivar fatal: ends the process, and logs the given reason why the log cannot be written.
+    :ivar built_in: returns the log that the node would use without a plugin, not yet opened.
+    """
+
+    config: NodeConfig
+    node_id: int
+    is_worker: bool
+    in_thread: InThread
+    fatal: Callable[[str], NoReturn]
+    built_in: Callable[[], IOplog]
 
 
 class IOplogKind(Interface):

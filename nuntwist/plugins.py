@@ -17,22 +17,20 @@ from nuntwist.access.policy import Principal
 from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.kinds import BullyElection
 from nuntwist.cluster.bully.election.voter import Voter
+from nuntwist.interfaces import OplogSetup
 from nuntwist.operations.context.context import Context
-from nuntwist.operations.in_process.local_database import LocalDatabase
-from nuntwist.operations.plugin_types import (
-    Changes,
-    ProposedWrite,
-    Refused,
-)
 from nuntwist.operations.plugins.commands import Command
+from nuntwist.operations.refused import Refused
+from nuntwist.plugin_arguments.changes import Changes
+from nuntwist.plugin_arguments.local_database import LocalDatabase
+from nuntwist.plugin_arguments.proposed_write import ProposedWrite
+from nuntwist.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.storage.data_directory import DiskFiles
-from nuntwist.storage.oplog.kinds import OplogSetup
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode as encode_record
 from nuntwist.storage.oplog.record import split as decode_records
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
-from nuntwist.storage.snapshots.stores.kinds import StorageSetup
 
 CommandContext = Context
 """Another name for :class:`nuntwist.app.Context`, which commands and transactions share."""

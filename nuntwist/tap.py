@@ -54,7 +54,7 @@ from nuntwist.server.python_logging import capture_python_logging
 from nuntwist.settings import Setting
 
 if TYPE_CHECKING:
-    from nuntwist.operations.in_process.local_database import LocalDatabase
+    from nuntwist.plugin_arguments.local_database import LocalDatabase
 
 PID_FILE = "twistd.pid"
 """The default name of twistd's pid file."""

@@ -36,7 +36,7 @@ from nuntwist.app.queries.pages import PageRequest, ResultPage
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.operations.context.context import Context
 from nuntwist.operations.context.read_context import ReadContext
-from nuntwist.operations.plugin_types import Refused
+from nuntwist.operations.refused import Refused
 from nuntwist.signatures.arguments import Id
 
 if TYPE_CHECKING:

@@ -9,9 +9,10 @@ from twisted.internet.defer import execute
 
 from nuntwist.config import NodeConfig
 from nuntwist.interfaces import IStorage
+from nuntwist.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.plugin_loading import starting
 from nuntwist.storage.data_directory import DiskFiles
-from nuntwist.storage.snapshots.stores.kinds import StorageSetup, make_storage
+from nuntwist.storage.snapshots.stores.kinds import make_storage
 
 
 @contextmanager

@@ -18,9 +18,10 @@ from zlib import crc32
 
 from msgspec import MsgspecError, Raw, Struct, field, json, structs
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
 from nuntwist.errors import StartError
-from nuntwist.storage.data_directory import NEW, Files, write_durably
+from nuntwist.storage.data_directory import NEW, write_durably
 
 FILE_NAME = "node.json"
 _WHOLE_LOG = (1 << 63) - 1

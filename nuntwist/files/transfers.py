@@ -14,6 +14,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.fair_limiter import FairLimiter
+from nuntwist.base.file_access import InThread
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
@@ -32,7 +33,6 @@ from nuntwist.errors import (
 from nuntwist.files.checksum import Checksum
 from nuntwist.files.signing import receipt_of
 from nuntwist.files.stores import FileStore, MissingObject, NoRoom
-from nuntwist.storage.data_directory import InThread
 
 FILE_THREADS: Final = 8
 MAX_WAITING: Final = 8_192

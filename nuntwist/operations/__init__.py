@@ -20,7 +20,7 @@ operation declares ``sets_index`` or ``reads=False``.
 - ``admin/``              databases, users, rules, backups, links, the status, the replica set
 - ``plugins/``            runs the commands and the change listeners of plugins
 - ``context/``            the ``Context`` of those commands, and of transactions
-- ``plugin_types``        the types of validators and listeners
+- ``refused``             the exception with which a plugin or a function refuses a request
 - ``plugin_calls``        calls the code of plugins, and reports its exceptions
 - ``hanging_calls``       reports the calls of plugins that hang
 - ``in_process/``         database access for plugins and for the program that embeds a node

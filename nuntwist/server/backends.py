@@ -10,20 +10,22 @@ from typing import Any, Final
 
 from twisted.logger import Logger
 
+from nuntwist.base.file_access import InThread
 from nuntwist.base.log_entry import NO_EPOCH
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
-from nuntwist.interfaces import IOplog, IStorage
+from nuntwist.interfaces import IOplog, IStorage, OplogSetup
 from nuntwist.operations.plugin_calls import PluginCalls
+from nuntwist.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.server.copies import SUSPENDED, may_share_prefix
 from nuntwist.server.data_loading import accept_loss, accept_torn_write
 from nuntwist.server.fatal_errors import exit_after_log_failure
 from nuntwist.server.plugin_backends import PluginOplog, PluginStorage
 from nuntwist.server.thread_pools import thread_pool
-from nuntwist.storage.data_directory import DiskFiles, InThread
-from nuntwist.storage.oplog.kinds import BUILT_IN_LOG, OplogSetup, make_oplog
+from nuntwist.storage.data_directory import DiskFiles
+from nuntwist.storage.oplog.kinds import BUILT_IN_LOG, make_oplog
 from nuntwist.storage.oplog.log import FileOplog
-from nuntwist.storage.snapshots.stores.kinds import BUILT_IN_STORAGES, StorageSetup, make_storage
+from nuntwist.storage.snapshots.stores.kinds import BUILT_IN_STORAGES, make_storage
 
 FLUSHING_THREADS: Final = 2
 

@@ -28,6 +28,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import KEY, NO_EPOCH, VALUE
 from nuntwist.cluster.bully.membership.members import decode_members, own_members
 from nuntwist.cluster.hard_state import UNSETTLED, NodeIdentity, Ties
@@ -37,7 +38,7 @@ from nuntwist.database.link_state import SITE_KEY
 from nuntwist.errors import CommandError, StartError, storage_unavailable
 from nuntwist.server.node import Node
 from nuntwist.server.plugin_backends import PluginStorage
-from nuntwist.storage.data_directory import Files, replace_durably
+from nuntwist.storage.data_directory import replace_durably
 from nuntwist.storage.snapshots.stores.manifest import KNOWN
 
 SIGNAL: Final = "copy.signal"

@@ -14,11 +14,12 @@ from typing import Final
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
+from nuntwist.base.file_access import Files
 from nuntwist.base.lifecycle import Timer
 from nuntwist.cluster.hard_state import FILE_NAME
 from nuntwist.errors import counted
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.data_directory import LOCK_NAME, Files
+from nuntwist.storage.data_directory import LOCK_NAME
 
 CHECK_SECONDS: Final = 2.0
 """How often the node checks that its log files still exist, in seconds. Between a deletion and the

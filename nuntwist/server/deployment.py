@@ -19,13 +19,14 @@ from typing import Final
 from twisted.logger import Logger
 
 from nuntwist.access.rules import parser
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import CREATE_DATABASE
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, StartError, counted
 from nuntwist.protocol.calls.results import ValueCheckResult
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import Files, replace_durably
+from nuntwist.storage.data_directory import replace_durably
 
 RECORD_NAME: Final = "deployment.json"
 _logger = Logger()

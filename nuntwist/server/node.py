@@ -21,6 +21,7 @@ from nuntwist.access.tokens.openid import Fetch, ProviderKeys, no_network
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
+from nuntwist.base.file_access import Files, InThread
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import Epoch, StampClock
@@ -61,7 +62,7 @@ from nuntwist.operations.admin.status import StatusOperations
 from nuntwist.operations.admin.users import Users
 from nuntwist.operations.common import Hashing
 from nuntwist.operations.connection import ConnectionOperations
-from nuntwist.operations.in_process.local_database import LocalDatabase
+from nuntwist.operations.in_process.local_database import InProcessDatabase
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.in_process.local_session import NodeSession
 from nuntwist.operations.key_expiry import Expiry
@@ -84,12 +85,12 @@ from nuntwist.pipeline.pipeline import Pipeline
 from nuntwist.pipeline.registry import Registry
 from nuntwist.pipeline.response_expiry import ResponseExpiry
 from nuntwist.pipeline.revocation import Access
+from nuntwist.plugin_arguments.local_database import LocalDatabase
 from nuntwist.protocol.calls.results import WorkerView
 from nuntwist.server.plugins import check_plugins
 from nuntwist.settings import ACCOUNTS_URL
 from nuntwist.storage.backups.restore import Restore
 from nuntwist.storage.backups.transfers import Transfers
-from nuntwist.storage.data_directory import Files, InThread
 from nuntwist.storage.recovery import Recovery
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 from nuntwist.watches.index_cache import IndexCache
@@ -422,7 +423,7 @@ class Node:
 
     def database(self, name: str) -> LocalDatabase:
         """Return a handle through which code in this process can read and write a database."""
-        return LocalDatabase(name, lambda: self.local_requests, self.writer.clock)
+        return InProcessDatabase(name, lambda: self.local_requests, self.writer.clock)
 
     def _add_operations(self) -> None:
         """Register the built-in operations, then the commands of plugins."""

@@ -17,13 +17,13 @@ from twisted.python.components import proxyForInterface
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from nuntwist.base.file_access import InThread
 from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog, ISnapshotWriter, IStorage, Received, SnapshotHeader
 from nuntwist.operations.hanging_calls import HANG_SECONDS
 from nuntwist.operations.plugin_calls import PluginCalls
 from nuntwist.plugin_loading import starting, verify_plugin
-from nuntwist.storage.data_directory import InThread
 
 MAY_BE_ASYNC = ("load", "tidy", "finish_round", "drop", "sync", "rotate", "forget", "keep")
 _Errors = tuple[type[Exception], ...]

@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from nuntwist.access.rule_compatibility import NEEDS_BUCKET, database_with_files
 from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.base.addresses import in_short
+from nuntwist.base.file_access import Files, InThread
 from nuntwist.base.log_entry import Epoch
 from nuntwist.cluster.bully.election.kinds import BullyKind, find_election
 from nuntwist.cluster.bully.election.plugin import PluginElectionKind
@@ -42,7 +43,6 @@ from nuntwist.interfaces import Engine, IElectionKind
 from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.server.copies import CopyGuard
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import Files, InThread
 
 CONNECT_SECONDS = 2
 """The timeout for connecting to another node, in seconds."""

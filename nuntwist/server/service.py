@@ -22,6 +22,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
+from nuntwist.base.file_access import InThread
 from nuntwist.base.heap import freeze_heap
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH
@@ -49,9 +50,10 @@ from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.listeners import share_port
 from nuntwist.net.reserved_ports import ReservedPort, reserve_ports
 from nuntwist.operations.admin.figures import SAMPLE_SECONDS
-from nuntwist.operations.in_process.local_database import LocalDatabase
+from nuntwist.operations.in_process.local_database import InProcessDatabase
 from nuntwist.operations.plugin_calls import PluginCalls
 from nuntwist.operations.writes.conflicts import DecidedConflicts
+from nuntwist.plugin_arguments.local_database import LocalDatabase
 from nuntwist.server.backends import Backends
 from nuntwist.server.client_ports import ClientPorts, check_keys_for_workers
 from nuntwist.server.configured_limits import allowed_connections, node_limits, policy_settings
@@ -94,7 +96,7 @@ from nuntwist.server.workers.supervisor import (
     remove_worker_data,
 )
 from nuntwist.sessions.audit import Audit
-from nuntwist.storage.data_directory import DiskFiles, InThread
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.kinds import BUILT_IN_LOG
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.schedule import Schedule
@@ -155,7 +157,7 @@ class DatabaseService(MultiService):
 
         This may be called before the start; requests fail as ``unavailable`` until then.
         """
-        return LocalDatabase(
+        return InProcessDatabase(
             name, lambda: self.node.local_requests if self._is_open else None, self.clock
         )
 

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThreadPool
 from twisted.python.threadpool import ThreadPool
 
-from nuntwist.storage.data_directory import InThread
+from nuntwist.base.file_access import InThread
 
 
 def thread_pool(

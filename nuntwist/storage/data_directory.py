@@ -12,14 +12,12 @@ import io
 import os
 import struct
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeAlias
+from typing import BinaryIO, Final
 
+from nuntwist.base.file_access import Files, Handle, InThread
 from nuntwist.errors import StartError
-
-if TYPE_CHECKING:
-    from twisted.internet.defer import Deferred
 
 GITIGNORE_NAME = ".gitignore"
 LOCK_NAME = "lock"
@@ -44,11 +42,6 @@ UNUSABLE = (
     "The data directory {} cannot be used: {}; the node must be able to write there. NUN_DBS_DIR or"
     " --dbs-dir sets another one, but a node starts with no data in an empty directory."
 )
-
-Files: TypeAlias = "DiskFiles | MemoryFiles"
-Handle: TypeAlias = "DiskHandle | MemoryHandle"
-InThread: TypeAlias = Callable[..., "Deferred[Any]"]
-"""Runs a function in a thread, and returns a Deferred of its result."""
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 _FALLOCATE: Final = getattr(_LIBC, "fallocate64", None) or getattr(_LIBC, "fallocate", None)

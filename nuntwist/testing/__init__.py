@@ -32,6 +32,7 @@ from twisted.python.failure import Failure
 from nuntwist.access.tokens.openid import Fetch, no_network
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.app.layer import ApplicationLayer
+from nuntwist.base.file_access import Files
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.cluster.full_sync import state_file
@@ -48,11 +49,11 @@ from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import ConnectionTimeout
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.net.websocket_frames import frame_size
-from nuntwist.operations.in_process.local_database import LocalDatabase
+from nuntwist.plugin_arguments.local_database import LocalDatabase
 from nuntwist.protocol.framing import frame
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, World
-from nuntwist.storage.data_directory import Files, MemoryFiles
+from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import HEAD_SIZE
 from nuntwist.storage.snapshots.stores.disk import DiskStorage

@@ -14,10 +14,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import KEY, KIND, SET, VALUE
 from nuntwist.database.database import CONFLICT_PREFIX
 from nuntwist.interfaces import Received
-from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.inspect import Logged, read_entries
 
 

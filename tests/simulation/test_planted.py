@@ -18,6 +18,7 @@ import pytest
 from msgspec import structs
 from twisted.internet.defer import succeed
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import KEY, NO_EPOCH, SET, VALUE, Epoch, LogEntry, Position
 from nuntwist.client.requests import Requests
 from nuntwist.client.state import Watch
@@ -53,7 +54,6 @@ from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.call import DeclaredOperation
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.watch_set import ReadScope
-from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.segment import Segment
 from nuntwist.storage.recovery import Recovery
 from nuntwist.watches.notifications import Notifications

@@ -16,9 +16,10 @@ pytestmark = pytest.mark.many_cases
 ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "nuntwist"
 
-BASE = {"", "base", "errors", "interfaces", "plugin_loading", "settings", "config"}
+BASE = {"", "base", "errors", "plugin_loading", "settings", "config"}
 PURE = BASE | {"database", "access", "protocol"}
-PIPELINE = PURE | {"sessions", "commit", "scheduling", "watches", "pipeline"}
+INTERFACES = {"plugin_arguments", "interfaces"}
+PIPELINE = PURE | INTERFACES | {"sessions", "commit", "scheduling", "watches", "pipeline"}
 OPERATIONS = PIPELINE | {"client", "files", "links", "storage", "signatures", "jobs", "operations"}
 DATABASE = OPERATIONS | {"net", "cluster", "server"}
 TOP = DATABASE | {"app", "composition", "programs"}
@@ -26,15 +27,16 @@ TOP = DATABASE | {"app", "composition", "programs"}
 MAY_IMPORT = {
     "base": set(),
     "errors": {"base"},
-    "interfaces": {"base"},
     "plugin_loading": {"errors"},
     "settings": {"base"},
     "config": {"base", "errors", "settings"},
     "database": BASE,
     "access": BASE | {"database"},
+    "plugin_arguments": {"base", "config", "database", "access", "client"},
+    "interfaces": {"base", "config", "plugin_arguments"},
     "protocol": BASE | {"database", "access"},
     "sessions": PURE,
-    "commit": PURE | {"sessions"},
+    "commit": PURE | {"interfaces", "sessions"},
     "scheduling": PURE | {"sessions", "commit"},
     "watches": PURE | {"sessions", "commit", "scheduling"},
     "pipeline": PIPELINE,
@@ -64,7 +66,7 @@ MAY_IMPORT = {
 NARROWER = {
     "protocol.classic": PURE - {"access"},
     "protocol.jsonrpc": PURE - {"access"},
-    "storage.oplog": BASE,
+    "storage.oplog": BASE | {"interfaces"},
     "storage.data_directory": BASE,
 }
 """Subpackages and modules that may import less than the rest of their part."""
@@ -80,15 +82,6 @@ def part_of(module: str) -> str:
 def module_name(path: Path) -> str:
     parts = path.relative_to(ROOT).with_suffix("").parts
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
-
-
-def source_of(path: Path) -> str:
-    """Return the text of a module. That of interfaces.py lacks one import, which only type checkers
-    run: the signatures of the interfaces name public classes of every layer."""
-    source = path.read_text()
-    if path == PACKAGE / "interfaces.py":
-        return source.replace("\n    from nuntwist.plugins import", "\n    from public import")
-    return source
 
 
 def imported(tree: ast.AST, package: str) -> Iterator[str]:
@@ -138,7 +131,7 @@ def test_a_module_imports_only_from_the_layers_below_it(path: Path) -> None:
     module = module_name(path)
     assert part_of(module) in MAY_IMPORT, f"say in MAY_IMPORT where {module} stands"
     package = module if path.name == "__init__.py" else module.rpartition(".")[0]
-    assert wrong_imports(source_of(path), module, package) == []
+    assert wrong_imports(path.read_text(), module, package) == []
 
 
 @pytest.mark.parametrize("path", MODULES, ids=module_name)
@@ -167,7 +160,7 @@ def test_there_is_no_import_cycle_between_modules() -> None:
     below: dict[str, set[str]] = {}
     for module, path in paths.items():
         package = module if path.name == "__init__.py" else module.rpartition(".")[0]
-        names = set(imported(ast.parse(source_of(path)), package))
+        names = set(imported(ast.parse(path.read_text()), package))
         # Importing a name from a module counts as importing that module.
         names = {name if name in paths else name.rpartition(".")[0] for name in names}
         below[module] = {name for name in names if name in paths} - {module}
@@ -197,6 +190,7 @@ def test_no_subfolders_of_a_part_import_each_other(part: str) -> None:
         ("nuntwist.server.node", "def f():\n    from nuntwist.app import App"),
         ("nuntwist.net.http.router", "if TYPE_CHECKING:\n    import nuntwist.app.routes"),
         ("nuntwist.server.service", "from nuntwist import NodeService"),
+        ("nuntwist.interfaces", "if TYPE_CHECKING:\n    from nuntwist.plugins import Changes"),
         ("nuntwist.base.log_entry", "from nuntwist.errors import X"),
     ],
 )

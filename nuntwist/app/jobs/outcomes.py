@@ -19,7 +19,7 @@ from nuntwist.database.jobs import Header, Processes, header_of
 from nuntwist.jobs import records
 from nuntwist.jobs.definitions import Job
 from nuntwist.operations.plugin_calls import PluginCalls
-from nuntwist.operations.plugin_types import Refused
+from nuntwist.operations.refused import Refused
 from nuntwist.operations.writes.writer import Writer
 
 MAX_RETRY_DELAY: Final = 3_600

@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
 
-from nuntwist.operations.plugin_types import Refused
+from nuntwist.operations.refused import Refused
 from nuntwist.server.children.code_changes import Sources
 
 LENGTH_BYTES: Final = 8

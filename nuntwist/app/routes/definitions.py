@@ -15,7 +15,7 @@ from nuntwist.app.execution.database import Database
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.client.errors import NuntwistError
 from nuntwist.errors import CommandError
-from nuntwist.operations.plugin_types import Refused
+from nuntwist.operations.refused import Refused
 from nuntwist.signatures.arguments import Arguments
 
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")

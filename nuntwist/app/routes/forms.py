@@ -13,7 +13,7 @@ from werkzeug.exceptions import RequestEntityTooLarge
 from werkzeug.http import parse_options_header
 from werkzeug.sansio import multipart
 
-from nuntwist.operations.plugin_types import Refused
+from nuntwist.operations.refused import Refused
 
 MAX_FIELDS: Final = 1_000
 """The maximum number of fields in a query string or a form, including files."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, get_type_hints
 from msgspec import MsgspecError, json
 
 from nuntwist.client.values import MISSING, encode
-from nuntwist.operations.plugin_types import Refused
+from nuntwist.operations.refused import Refused
 from nuntwist.signatures.results import ResultType
 
 if TYPE_CHECKING:

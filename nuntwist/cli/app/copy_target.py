@@ -19,9 +19,10 @@ from nuntwist.cli.archive_files import scratch_directory
 from nuntwist.cli.output import CliError, printable
 from nuntwist.cli.plugin_storage import open_plugin_storage
 from nuntwist.config import NodeConfig, make_config
+from nuntwist.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.programs.serve.restore_request import RestoreRequest
 from nuntwist.storage.data_directory import MemoryFiles
-from nuntwist.storage.snapshots.stores.kinds import BUILT_IN_STORAGES, S3, StorageSetup, make_copy
+from nuntwist.storage.snapshots.stores.kinds import BUILT_IN_STORAGES, S3, make_copy
 
 _OF_FILE_SYSTEM: Final = "lost+found"
 

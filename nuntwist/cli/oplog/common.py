@@ -12,12 +12,13 @@ from typing import Final
 
 import click
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import (
     Epoch,
 )
 from nuntwist.cli.output import CliError, shown
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
-from nuntwist.storage.data_directory import DiskFiles, Files
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.flushed_index import read_flushed
 from nuntwist.storage.oplog.inspect import Moment
 from nuntwist.storage.oplog.segment import Segment, segments_in

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import click
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import (
     CREATE_DATABASE,
     DROP_DATABASE,
@@ -35,7 +36,6 @@ from nuntwist.cli.usage import refuse_unused
 from nuntwist.database.database import is_secret
 from nuntwist.database.ranges import Ranges, matched_by
 from nuntwist.errors import CorruptData
-from nuntwist.storage.data_directory import Files
 from nuntwist.storage.database_ids import ids_by_name
 from nuntwist.storage.oplog.inspect import (
     Logged,

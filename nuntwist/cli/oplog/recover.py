@@ -9,6 +9,7 @@ from typing import Final
 
 import click
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import INDEX, STAMP, LogEntry
 from nuntwist.cli.archive_files import STANDARD, reading, writing
 from nuntwist.cli.oplog.common import moment, open_directory, time_text
@@ -17,7 +18,6 @@ from nuntwist.cli.usage import refuse_unused
 from nuntwist.errors import CorruptData, counted
 from nuntwist.storage.backups.format import ArchiveReader, Piece
 from nuntwist.storage.backups.point_in_time import PointInTime, Unreachable
-from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.inspect import Moment, read_batches, segments_from
 
 READ_AT_ONCE: Final = 1 << 20

@@ -12,6 +12,7 @@ import click
 from twisted.internet.defer import execute, maybeDeferred
 from twisted.python.failure import Failure
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import (
     ADMIN_ID,
     INDEX,
@@ -31,7 +32,6 @@ from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.config import make_config
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import IStorage, SnapshotHeader
-from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.record import Newer
 from nuntwist.storage.oplog.repair import Held, RepairPlan, carry_out, plan
 from nuntwist.storage.snapshots.stores.disk import DiskStorage

@@ -17,6 +17,7 @@ from dataclasses import replace
 from twisted.internet.defer import execute
 from twisted.python.failure import Failure
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import ADMIN_ID, INDEX, NO_EPOCH, LogEntry
 from nuntwist.cli.output import CliError, shown
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
@@ -24,13 +25,14 @@ from nuntwist.config import make_config
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import SnapshotHeader
+from nuntwist.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.storage.backups.format import ArchiveReader
-from nuntwist.storage.data_directory import Files, pieces_of
+from nuntwist.storage.data_directory import pieces_of
 from nuntwist.storage.oplog.repair import Cut, RepairPlan, carry_out
 from nuntwist.storage.oplog.segment import segments_in
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.inspect import SnapshotReport, snapshot_reports
-from nuntwist.storage.snapshots.stores.kinds import S3, StorageSetup, make_copy
+from nuntwist.storage.snapshots.stores.kinds import S3, make_copy
 from nuntwist.storage.snapshots.stores.manifest import WRITTEN, Snapshot, manifest_name
 
 

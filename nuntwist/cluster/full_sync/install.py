@@ -20,6 +20,7 @@ from functools import partial
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from nuntwist.base.file_access import Files, InThread
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import NO_EPOCH
 from nuntwist.base.metrics import Counters
@@ -29,7 +30,6 @@ from nuntwist.cluster.full_sync.state_swap import StateSwap
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import StorageUnavailable
-from nuntwist.storage.data_directory import Files, InThread
 from nuntwist.storage.snapshots.snapshotter import Snapshotter
 
 _logger = Logger()

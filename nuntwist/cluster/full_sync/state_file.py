@@ -22,18 +22,12 @@ from zlib import crc32
 from msgspec import json
 from twisted.internet.defer import Deferred
 
+from nuntwist.base.file_access import Files, InThread
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.errors import CorruptData, StartError
 from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, DatabaseHead
-from nuntwist.storage.data_directory import (
-    COPIED_AT_ONCE,
-    NEW,
-    Files,
-    InThread,
-    WriteBack,
-    write_all,
-)
+from nuntwist.storage.data_directory import COPIED_AT_ONCE, NEW, WriteBack, write_all
 from nuntwist.storage.oplog.segment import read_base, remove_log, segments_in
 
 NAME: Final = "full-sync"

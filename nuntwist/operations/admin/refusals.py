@@ -25,7 +25,7 @@ from nuntwist.database.database import SIGNED
 from nuntwist.database.queries.query import IndexQuery
 from nuntwist.errors import ALREADY_LOGGED, CommandError, Error, ErrorKind
 from nuntwist.operations.common import shown, standing_of
-from nuntwist.operations.plugin_types import REFUSED
+from nuntwist.operations.refused import REFUSED
 from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.protocol.calls.requests import Credentials, Transaction, Write
 from nuntwist.protocol.calls.results import Refusal, RefusalList

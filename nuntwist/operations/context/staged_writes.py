@@ -18,8 +18,8 @@ from nuntwist.errors import DENIED, CommandError, Error, UsageError
 from nuntwist.operations.common import selected
 from nuntwist.operations.context.node_fields import carry_node_fields
 from nuntwist.operations.context.own_writes import UNKNOWN_ORDER, OwnWrites
-from nuntwist.operations.plugin_types import Refused
 from nuntwist.operations.reads import Reads
+from nuntwist.operations.refused import Refused
 from nuntwist.operations.writes.plan import Author, ValidatorTime
 from nuntwist.operations.writes.validators import Validators
 from nuntwist.operations.writes.writer import Writer

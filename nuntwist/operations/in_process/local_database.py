@@ -15,13 +15,14 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
-from nuntwist.client import database, errors, twisted
+from nuntwist.client import database, errors
 from nuntwist.client.calls.options import Timed
 from nuntwist.client.values import Body
 from nuntwist.client.values.collisions import check_names
 from nuntwist.errors import CommandError
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.operations.in_process.local_requests import LocalRequests
+from nuntwist.plugin_arguments.local_database import LocalDatabase
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.classic import parser as classic
 
@@ -44,16 +45,8 @@ class _AnyKey(database.Database):
             return Body()
 
 
-class LocalDatabase(twisted.Database):
-    """One database, for code in the process of a node. ``NodeService.database`` creates it.
-
-    It has the calls of the Twisted client, except for watches, ``listen``, ``command`` and
-    ephemeral keys. Call them in the thread of the reactor. Requests run in order, with admin rights
-    and without a default timeout. On a secondary, writes are forwarded to the primary. Writes are
-    subject to validators and quotas, and use the node's write concern.
-
-    :ivar name: the name of the database, which need not exist yet.
-    """
+class InProcessDatabase(LocalDatabase):
+    """Runs the calls of a :class:`nuntwist.LocalDatabase` in the node of this process."""
 
     def __init__(
         self, name: str, requests: Callable[[], LocalRequests | None], clock: IClock
@@ -64,13 +57,6 @@ class LocalDatabase(twisted.Database):
         super().__init__(_AnyKey(self._driver))
 
     def create(self, token: str | None = None, strategy: str = "none") -> Deferred[bool]:
-        """Create the database unless it exists; fires with whether it was created.
-
-        :param token: the token with which clients log in; by default a random one. An existing
-            database keeps its token, and a warning is logged if the given one differs.
-        :param strategy: how version conflicts in NunDB's classic protocol are resolved: ``none``,
-            ``newer`` or ``arbiter``.
-        """
         new_token = secrets.token_hex(16) if token is None else token
 
         def make(requests: LocalRequests) -> Call:
@@ -102,9 +88,6 @@ class LocalDatabase(twisted.Database):
             )
 
     def request(self, method: str, /, **params: Any) -> Deferred[dict[str, Any]]:
-        """Call ``get``, a write, ``publish`` or a plugin's command. The parameters and the result
-        are those of the JSON dialect."""
-
         def make(requests: LocalRequests) -> Call:
             text = json.dumps(params, ensure_ascii=False, allow_nan=False).encode()
             check_names(text)

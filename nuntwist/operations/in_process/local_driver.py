@@ -26,7 +26,7 @@ from nuntwist.operations.in_process.local_backend import (
     timeout_of,
 )
 from nuntwist.operations.in_process.local_requests import LocalRequests
-from nuntwist.operations.plugin_types import REFUSED
+from nuntwist.operations.refused import REFUSED
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.jsonrpc.encoding import error_fields, result_of
 from nuntwist.scheduling.scheduler import Scheduler

@@ -27,10 +27,10 @@ from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CommandError, ErrorKind, StorageUnavailable
 from nuntwist.interfaces import IChangeListener
-from nuntwist.operations.in_process.local_database import LocalDatabase
 from nuntwist.operations.in_process.local_session import NodeSession
 from nuntwist.operations.plugin_calls import PluginCalls
-from nuntwist.operations.plugin_types import Changes
+from nuntwist.plugin_arguments.changes import Changes
+from nuntwist.plugin_arguments.local_database import LocalDatabase
 from nuntwist.protocol.calls.results import Watching
 from nuntwist.protocol.jsonrpc.watches import WatchParams, watch
 from nuntwist.scheduling.scheduler import Scheduler

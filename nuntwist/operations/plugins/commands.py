@@ -18,12 +18,12 @@ from nuntwist.operations.common import selected
 from nuntwist.operations.context.context import Context
 from nuntwist.operations.context.staged_writes import StagedWrites
 from nuntwist.operations.plugin_calls import PluginCalls
-from nuntwist.operations.plugin_types import text_of_plugin_value
 from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.pipeline.registry import Registry
+from nuntwist.plugin_arguments.proposed_write import text_of_plugin_value
 from nuntwist.protocol.calls.call import DeclaredOperation, Needs
 from nuntwist.protocol.calls.results import Written
 from nuntwist.protocol.classic.commands import plugin_command

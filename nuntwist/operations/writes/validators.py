@@ -10,8 +10,8 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.interfaces import IWriteValidator
 from nuntwist.operations.plugin_calls import PluginCalls
-from nuntwist.operations.plugin_types import ProposedWrite
 from nuntwist.operations.writes.plan import ValidatorTime
+from nuntwist.plugin_arguments.proposed_write import ProposedWrite
 from nuntwist.protocol.calls.requests import Write
 
 _TOO_SLOW: Final = b"validators may take %g s for all writes of a request: write fewer keys at once"

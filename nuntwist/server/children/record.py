@@ -11,7 +11,8 @@ from typing import Final
 
 from msgspec import MsgspecError, Struct, json
 
-from nuntwist.storage.data_directory import Files, pieces_of, replace_durably
+from nuntwist.base.file_access import Files
+from nuntwist.storage.data_directory import pieces_of, replace_durably
 
 FILE_NAME: Final = "processes.json"
 

@@ -16,6 +16,7 @@ from datetime import datetime
 from itertools import chain
 from operator import itemgetter
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import (
     ADMIN_ID,
     DATABASE,
@@ -36,7 +37,6 @@ from nuntwist.database.link_state import LINK_PREFIX
 from nuntwist.errors import CorruptData, NodeError
 from nuntwist.storage.backups.backup import Archive
 from nuntwist.storage.backups.format import ArchiveHead, BackupOrigin, DatabaseHead, Piece
-from nuntwist.storage.data_directory import Files
 from nuntwist.storage.database_ids import ids_by_name
 from nuntwist.storage.oplog.inspect import Moment, read_batches
 from nuntwist.storage.oplog.segment import CLEANED, read_base, segments_in

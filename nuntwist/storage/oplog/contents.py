@@ -7,8 +7,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from operator import itemgetter
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import NO_EPOCH, Epoch, LogEntry, Position
-from nuntwist.storage.data_directory import Files, pieces_of
+from nuntwist.storage.data_directory import pieces_of
 from nuntwist.storage.oplog.segment import Segment
 
 

@@ -11,8 +11,9 @@ from contextlib import suppress
 from typing import Final
 from zlib import crc32
 
+from nuntwist.base.file_access import Files
 from nuntwist.errors import CorruptData
-from nuntwist.storage.data_directory import Files, pieces_of
+from nuntwist.storage.data_directory import pieces_of
 
 FLUSHED: Final = "oplog.flushed"
 _DIGITS: Final = 20

@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import INDEX, STAMP, Epoch, LogEntry, stamp_milliseconds
 from nuntwist.errors import CorruptData
-from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.record import HEAD_SIZE, RecordHeader, decode
 from nuntwist.storage.oplog.segment import BASE, Segment, read_base, segments_in
 

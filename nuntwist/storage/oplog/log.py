@@ -36,17 +36,11 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from nuntwist.base.file_access import Files, InThread
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, STAMP, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData, LogFailed, StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.storage.data_directory import (
-    Files,
-    InThread,
-    WriteBack,
-    pieces_of,
-    write_all,
-    write_durably,
-)
+from nuntwist.storage.data_directory import WriteBack, pieces_of, write_all, write_durably
 from nuntwist.storage.oplog.contents import LogContents
 from nuntwist.storage.oplog.flushed_index import (
     forget_flushed,

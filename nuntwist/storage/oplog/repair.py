@@ -25,9 +25,10 @@ from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import NO_EPOCH, Position
 from nuntwist.errors import CorruptData
-from nuntwist.storage.data_directory import Files, pieces_of, write_durably
+from nuntwist.storage.data_directory import pieces_of, write_durably
 from nuntwist.storage.oplog.flushed_index import forget_flushed, read_flushed
 from nuntwist.storage.oplog.inspect import SegmentReport, damage_of_base, segment_reports
 from nuntwist.storage.oplog.segment import (

@@ -16,9 +16,10 @@ from zlib import crc32
 
 from twisted.logger import Logger
 
+from nuntwist.base.file_access import Files, Handle
 from nuntwist.base.log_entry import STAMP, START, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
-from nuntwist.storage.data_directory import Files, Handle, pieces_of, write_all, write_durably
+from nuntwist.storage.data_directory import pieces_of, write_all, write_durably
 from nuntwist.storage.oplog.flushed_index import forget_flushed
 from nuntwist.storage.oplog.record import HEAD_SIZE, Record, decode, records
 from nuntwist.storage.oplog.torn_writes import TornWrite, only_zeros_follow

@@ -25,11 +25,12 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
+from nuntwist.base.file_access import Files
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.metrics import Counters
 from nuntwist.errors import CorruptData, StorageUnavailable
 from nuntwist.interfaces import IOplog
-from nuntwist.storage.data_directory import Files, pieces_of, replace_durably
+from nuntwist.storage.data_directory import pieces_of, replace_durably
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.inspect import damage_of_manifest, damage_of_part
 from nuntwist.storage.snapshots.stores.manifest import PartitionFile

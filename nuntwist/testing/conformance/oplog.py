@@ -7,10 +7,11 @@ from contextlib import suppress
 import pytest
 from twisted.internet.defer import Deferred
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, Epoch, Position
 from nuntwist.errors import StorageUnavailable
 from nuntwist.interfaces import IOplog, Received
-from nuntwist.storage.data_directory import Files, pieces_of
+from nuntwist.storage.data_directory import pieces_of
 from nuntwist.storage.oplog.record import encode, split
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from nuntwist.testing.conformance.async_tests import async_test

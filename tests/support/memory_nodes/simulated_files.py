@@ -6,7 +6,8 @@ import errno
 import os
 from typing import BinaryIO, Final
 
-from nuntwist.storage.data_directory import Handle, MemoryFiles, MemoryHandle, write_durably
+from nuntwist.base.file_access import Handle
+from nuntwist.storage.data_directory import MemoryFiles, MemoryHandle, write_durably
 
 IN_MEMORY_RESERVE: Final = 1 << 16
 """The number of bytes that the log preallocates in a :class:`SimulatedFiles`."""

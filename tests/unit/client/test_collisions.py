@@ -18,7 +18,7 @@ from nuntwist.app import App, Context, Refused, Response
 from nuntwist.client import Invalid
 from nuntwist.client.values import encode
 from nuntwist.client.values.unset import encode_arguments, encode_patch
-from nuntwist.operations.plugin_types import text_of_plugin_value
+from nuntwist.plugin_arguments.proposed_write import text_of_plugin_value
 from nuntwist.signatures.results import ResultType
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDatabase

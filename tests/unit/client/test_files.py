@@ -23,7 +23,7 @@ from nuntwist.cli import main
 from nuntwist.client import blocking
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import HealthCheck
-from nuntwist.operations.in_process.local_database import LocalDatabase
+from nuntwist.operations.in_process.local_database import InProcessDatabase
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDatabase, MemoryDriver, memory_admin
 
@@ -236,7 +236,7 @@ def test_an_interrupted_upload_frees_its_room(node: MemoryNode, db: MemoryDataba
 
 
 def test_a_cancelled_deferred_gives_its_ticket_back(node: MemoryNode) -> None:
-    db = LocalDatabase("board", lambda: node.node.local_requests, node.clock)
+    db = InProcessDatabase("board", lambda: node.node.local_requests, node.clock)
     upload = db.upload("photo", CONTENT)
     cancel_once = cache(lambda: node.clock.callLater(0, upload.cancel))
     node.node.state.feed.of_keys.append((b"$$file_", lambda *_: cancel_once()))
@@ -272,7 +272,7 @@ def test_an_open_file_outlives_its_url_but_never_mixes_two_files(db: MemoryDatab
 
 
 def test_code_inside_the_node_needs_no_http(node: MemoryNode) -> None:
-    db = LocalDatabase("board", lambda: node.node.local_requests, node.clock)
+    db = InProcessDatabase("board", lambda: node.node.local_requests, node.clock)
 
     async def round_trip() -> list[bytes]:
         await db.upload("photo", CONTENT)

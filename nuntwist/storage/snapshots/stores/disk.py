@@ -23,11 +23,12 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist import __version__
+from nuntwist.base.file_access import Files, Handle, InThread
 from nuntwist.base.log_entry import ADMIN_ID, LogEntry
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
-from nuntwist.storage.data_directory import Files, Handle, InThread, WriteBack, pieces_of, write_all
+from nuntwist.storage.data_directory import WriteBack, pieces_of, write_all
 from nuntwist.storage.snapshots.stores.manifest import (
     MANIFEST,
     WRITTEN,

@@ -8,11 +8,12 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import ADMIN_ID, DATABASE, DROP_DATABASE, KIND, NAME_DATABASE, VALUE
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.errors import CorruptData
 from nuntwist.storage.backups.format import ArchiveReader
-from nuntwist.storage.data_directory import Files, pieces_of
+from nuntwist.storage.data_directory import pieces_of
 from nuntwist.storage.oplog.inspect import Logged, read_entries
 from nuntwist.storage.oplog.segment import read_base, segments_in
 from nuntwist.storage.snapshots.stores.manifest import (

@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 from zlib import crc32
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import Epoch
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.storage.data_directory import Files
 
 FORMAT: Final = 2
 """The format version of manifests. Version 2 added incremental snapshots. A reader of version 1

@@ -30,9 +30,10 @@ from typing import Any, BinaryIO, Final, TypeVar
 
 from twisted.logger import Logger
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import ADMIN_ID
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
-from nuntwist.storage.data_directory import Files, replace_durably
+from nuntwist.storage.data_directory import replace_durably
 from nuntwist.storage.snapshots.stores.inspect import damage_of_part
 from nuntwist.storage.snapshots.stores.manifest import (
     KNOWN,

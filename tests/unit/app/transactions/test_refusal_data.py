@@ -10,7 +10,7 @@ import pytest
 from nuntwist.app import App, Context, Refused
 from nuntwist.client.errors import Conflict
 from nuntwist.errors import Error, UsageError
-from nuntwist.operations.plugin_types import MAX_DATA
+from nuntwist.operations.refused import MAX_DATA
 from nuntwist.pipeline.saved_responses import decode_responses
 from nuntwist.plugins import Command
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection, client_frame

@@ -7,9 +7,9 @@ import base64
 import pytest
 from twisted.internet.defer import execute
 
+from nuntwist.base.file_access import Files
 from nuntwist.base.limits import Limits
 from nuntwist.server.node import Node
-from nuntwist.storage.data_directory import Files
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode

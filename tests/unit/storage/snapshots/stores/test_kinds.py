@@ -13,9 +13,10 @@ from twisted.internet.defer import maybeDeferred
 import twisted.plugins
 from nuntwist.config import make_config
 from nuntwist.errors import ConfigError, StartError
+from nuntwist.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
-from nuntwist.storage.snapshots.stores.kinds import StorageSetup, make_storage
+from nuntwist.storage.snapshots.stores.kinds import make_storage
 
 PLUGIN = """
 from twisted.plugin import IPlugin
