@@ -253,6 +253,27 @@ class StartError(NodeError):
     """The node cannot start; the text is one sentence for the operator."""
 
 
+class AddressInUse(StartError):
+    """The node cannot listen on an endpoint, because another socket has its address.
+
+    :ivar endpoint: the endpoint, as the configuration has it.
+    :ivar reason: the operating system's description of the failure.
+    :ivar setting: the variable or option with which the operator can choose another address.
+    """
+
+    def __init__(self, endpoint: str, reason: str, setting: str) -> None:
+        super().__init__(endpoint, reason, setting)
+        self.endpoint = endpoint
+        self.reason = reason
+        self.setting = setting
+
+    def __str__(self) -> str:
+        return (
+            f"Cannot listen on {self.endpoint}: {self.reason}. Another node may be running: stop"
+            f" it, or set another address with {self.setting}."
+        )
+
+
 class PostgresUnavailable(StartError):
     """PostgreSQL cannot be reached, or has refused a statement. A later attempt may succeed."""
 

@@ -29,7 +29,7 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import PROXIED, UNIX, peer_name
-from nuntwist.errors import StartError, reason_of
+from nuntwist.errors import AddressInUse, StartError, reason_of
 from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.connection_slots import Slot
 from nuntwist.net.fast_reactor import CountedPort, CountedTransport, FastPort
@@ -351,13 +351,9 @@ class Listeners(Service):
         port = outcome[0] if outcome else Failure(OSError("it did not open at once"))
         if isinstance(port, Failure):
             reason: Any = getattr(port.value, "socketError", port.value)
-            advice = ""
             if getattr(reason, "errno", None) == errno.EADDRINUSE:
-                advice = (
-                    " Another node may be running: stop it, or set another address with"
-                    f" {variable}."
-                )
-            raise StartError(f"Cannot listen on {endpoint}: {reason_of(reason)}.{advice}")
+                raise AddressInUse(endpoint, reason_of(reason), variable)
+            raise StartError(f"Cannot listen on {endpoint}: {reason_of(reason)}.")
         limit_socket_buffers(port, self._policy.settings)
         self._ports.append(port)
         for context in reactor.contexts:

@@ -11,6 +11,7 @@ from typing import Any, Final
 from nuntwist.app.layer import ApplicationPart, RulesDeployment
 from nuntwist.base.heap import tune_heap
 from nuntwist.config import NodeConfig
+from nuntwist.errors import AddressInUse
 from nuntwist.net.fast_reactor import fast_loop
 from nuntwist.server import notify
 from nuntwist.server.fatal_errors import exit_with_failure
@@ -117,3 +118,18 @@ class ParentNotifier(ServicePart):
 
     def aborted(self) -> None:
         exit_with_failure()
+
+
+@dataclass
+class PortAdvice(ServicePart):
+    """Names the option of a command, instead of the node's setting, if its HTTP port is in use."""
+
+    _service: DatabaseService
+    _option: str
+
+    def open_failed(self, error: Exception) -> None:
+        if not isinstance(error, AddressInUse) or error.setting != "NUN_HTTP_ADDR":
+            return
+        # The first endpoint comes from the command's options, and NUN_HTTP_ADDR only adds more.
+        if error.endpoint == self._service.config.http_endpoints[0]:
+            raise AddressInUse(error.endpoint, error.reason, self._option) from error

@@ -494,11 +494,7 @@ def _conditions(
 
 
 def _conditions_without_key(value: object) -> tuple[Condition, ...]:
-    try:
-        return _conditions(NO_VARIABLES, "", False, value)
-    except ValueError as error:
-        reason = str(error).replace("the template has no variable", "this setting has no variable")
-        raise ValueError(reason) from None
+    return _conditions(NO_VARIABLES, "", False, value)
 
 
 def _conditions_for_all(value: object) -> tuple[Condition, ...]:
@@ -546,7 +542,7 @@ def _term(text: str, template: Template) -> Term:
             return Term("field", _field_test(field, key, value, template))
         case [word] if word.startswith("{") and word.endswith("}"):
             if word[1:-1] not in template.places:
-                raise ValueError(f"the template has no variable {word}")
+                raise template.unknown_variable(word[1:-1])
             return Term("variable", template.places[word[1:-1]])
     raise ValueError(
         f'"{text}" is none of anyone, signed-in, role NAME, {{variable}}, exists KEY,'

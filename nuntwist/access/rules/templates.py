@@ -64,6 +64,11 @@ class Template:
             _VALUE if literal is None else re.escape(literal) for literal in self.literals
         )
 
+    def unknown_variable(self, name: str) -> ValueError:
+        """Return the error for a condition that uses a variable which this template lacks."""
+        subject = "this setting" if self is NO_VARIABLES else "the template"
+        return ValueError(f"{subject} has no variable {{{name}}}")
+
     def overlaps(self, other: Template) -> bool:
         """Whether a key could match both templates."""
         pairs = zip(self.literals, other.literals, strict=False)
@@ -109,7 +114,7 @@ class KeyForm:
         parts: list[bytes | int] = []
         for part in _parse(text.removesuffix("/*")):
             if isinstance(part, str) and part != "me" and part not in template.places:
-                raise ValueError(f"the template has no variable {{{part}}}")
+                raise template.unknown_variable(part)
             parts.append(part if isinstance(part, bytes) else template.places.get(part, ME))
         return cls((*parts, b"*") if text.endswith("/*") else tuple(parts))
 

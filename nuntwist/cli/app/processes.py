@@ -33,6 +33,7 @@ an application function is in an endless loop."""
 LOG_SECONDS: Final = 2.0
 """How long to wait for the rest of the log of a node that has exited."""
 _NODE_PROGRAM: Final = "from twisted.scripts.twistd import run; run()"
+_NODE_FILE: Final = Path(__file__).with_name("dev_node.tac")
 _VITE_FILE: Final = Path(__file__).with_name("dev_vite.mjs")
 
 
@@ -94,7 +95,7 @@ class NodeProcess(_DevProcess):
         self.accounts_url = accounts_url
         node = ChildNode(
             _NODE_PROGRAM,
-            ["-n", "--pidfile=", "nundb"],
+            ["-n", "--pidfile=", f"--python={_NODE_FILE}"],
             directory=self._folder,
             environment=environment,
             stdout=None,
@@ -179,7 +180,7 @@ def _relay_log(child: subprocess.Popen[str]) -> None:
     with child.stderr:
         for line in child.stderr:
             if not ROUTINE_LINE.match(line):
-                remark(line.rstrip().replace("NUN_HTTP_ADDR", "--port"))
+                remark(line.rstrip())
 
 
 class PageServer(_DevProcess):

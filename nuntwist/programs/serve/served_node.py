@@ -14,9 +14,9 @@ from nuntwist.access.rules.definitions import Rules
 from nuntwist.app.layer import ApplicationPart, RulesDeployment
 from nuntwist.base.lifecycle import Timer
 from nuntwist.config import make_config
-from nuntwist.errors import StartError
 from nuntwist.programs.node_program import (
     ParentNotifier,
+    PortAdvice,
     ProcessTuning,
     SignalHandlers,
 )
@@ -64,25 +64,13 @@ def served_parts(
     parts = [
         ProcessTuning(service),
         signals,
-        PortAdvice(service),
+        PortAdvice(service, "--port or PORT"),
         ApplicationPart(service),
         ParentNotifier(service),
     ]
     if plan.accounts_listener is not None:
         parts.append(AccountsPart(service, plan, plan.accounts_listener))
     return parts
-
-
-@dataclass
-class PortAdvice(ServicePart):
-    """Names the option of ``serve``, instead of the node's setting, if its port is unavailable."""
-
-    _service: DatabaseService
-
-    def open_failed(self, error: Exception) -> None:
-        # The first endpoint comes from the command's options, and NUN_HTTP_ADDR only adds more.
-        if self._service.config.http_endpoints[0] in str(error):
-            raise StartError(str(error).replace("NUN_HTTP_ADDR", "--port or PORT")) from error
 
 
 @dataclass

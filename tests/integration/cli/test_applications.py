@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import closing
@@ -299,3 +300,10 @@ def test_the_template_with_accounts_passes_its_tests_and_has_the_code_of_the_gui
     command = [sys.executable, "-m", "pytest", "-p", "no:schemathesis"]
     tested = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert "4 passed" in tested.stdout, tested.stdout
+
+
+def test_dev_reports_a_port_in_use_with_its_option(tmp_path: Path) -> None:
+    (tmp_path / "rules.toml").write_text('[keys.a]\nread = "anyone"\n')
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        failed = nun_db("dev", f"--port={taken.getsockname()[1]}", str(tmp_path))
+    assert "set another address with --port." in failed.stderr

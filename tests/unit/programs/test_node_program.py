@@ -12,11 +12,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from nuntwist import NodeService
-from nuntwist.errors import StartError
+from nuntwist.errors import AddressInUse, StartError
 from nuntwist.programs import node_program
 from nuntwist.programs.node_program import (
     NodeProgram,
     ParentNotifier,
+    PortAdvice,
     ProcessTuning,
     SignalHandlers,
 )
@@ -94,3 +95,18 @@ def test_only_the_worker_and_the_restore_override_private_steps() -> None:
     assert steps.isdisjoint({*vars(NodeService), *vars(NodeProgram)})
     assert sum(name in steps for name in (*vars(WorkerService), *vars(RestoreNode))) <= 15
     assert NodeProgram.__subclasses__() == []
+
+
+def test_only_the_port_of_the_command_is_named_by_its_option(tmp_path: Path) -> None:
+    service = fake_service(tmp_path)
+    endpoint = service.config.http_endpoints[0]
+    part = PortAdvice(service, "--port")
+    part.open_failed(StartError(f"{endpoint}: set NUN_HTTP_ADDR."))
+    part.open_failed(AddressInUse(f"{endpoint}0", "in use", "NUN_HTTP_ADDR"))
+    part.open_failed(AddressInUse(endpoint, "in use", "NUN_TCP_ADDR"))
+    with pytest.raises(StartError) as raised:
+        part.open_failed(AddressInUse(endpoint, "in use", "NUN_HTTP_ADDR"))
+    assert str(raised.value) == (
+        f"Cannot listen on {endpoint}: in use. Another node may be running: stop it, or set another"
+        " address with --port."
+    )

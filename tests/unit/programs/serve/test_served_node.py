@@ -8,10 +8,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from twisted.internet.defer import Deferred
 
-from nuntwist.errors import StartError
 from nuntwist.programs.serve import served_node
 from nuntwist.programs.serve.restore_request import RestoreRequest
-from nuntwist.programs.serve.served_node import AccountsPart, PortAdvice, RestoreWatch
+from nuntwist.programs.serve.served_node import AccountsPart, RestoreWatch
 from tests.support.memory_nodes.fake_service import fake_service
 
 
@@ -52,14 +51,6 @@ def test_an_instance_needs_its_replica_set_and_then_its_accounts(accounts_servic
     assert [may_start(), may_start()] == [False, True]
     accounts_service.return_value.first_start.callback(True)
     assert part.why_not_ready() == "the accounts server is not running"
-
-
-def test_only_the_port_of_the_command_is_named_by_its_option(tmp_path: Path) -> None:
-    service = fake_service(tmp_path)
-    part = PortAdvice(service)
-    part.open_failed(StartError("tcp:1 is in use: set NUN_HTTP_ADDR."))
-    with pytest.raises(StartError, match="set --port or PORT"):
-        part.open_failed(StartError(f"{service.config.http_endpoints[0]}: set NUN_HTTP_ADDR."))
 
 
 def test_a_requested_restore_stops_a_node_once_it_is_ready(tmp_path: Path) -> None:
