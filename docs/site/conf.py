@@ -53,6 +53,7 @@ html_copy_source = False
 html_show_copyright = False
 
 _LINK = re.compile(r"\[([^][]+)\]\(([^)#:]+)\)")
+_ENTRY = re.compile(rf"(?m)^- {_LINK.pattern}$")
 _ALERT = re.compile(r"(?m)^> \[!(WARNING|NOTE|TIP)\]\n((?:>.*\n)+)")
 _DIAGRAM = re.compile(r"(?ms)^```mermaid\n(.*?)^```")
 
@@ -77,12 +78,19 @@ def _admonition(alert: re.Match[str]) -> str:
 
 
 def _navigation(index: str) -> str:
-    """Return a hidden table of contents for each section of the manual's first page."""
+    """Return a hidden table of contents for each list of pages on the manual's first page.
+
+    The theme has only one level of captions, so each caption names its part of the manual too.
+    """
     tables = []
-    for section in index.split("\n## ")[1:]:
-        caption = section.partition("\n")[0]
-        entries = "".join(f"{title} <{path}>\n" for title, path in _LINK.findall(section))
-        tables.append(f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n")
+    for part in index.split("\n## ")[1:]:
+        part_title = part.partition("\n")[0]
+        for section in part.split("\n### "):
+            heading = section.partition("\n")[0]
+            caption = heading if heading == part_title else f"{part_title} / {heading}"
+            entries = "".join(f"{title} <{path}>\n" for title, path in _ENTRY.findall(section))
+            if entries:
+                tables.append(f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n")
     return "".join(tables)
 
 
