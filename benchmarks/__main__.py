@@ -16,6 +16,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks import run_k6
+from benchmarks.browser import gesture, round_trips
 from benchmarks.cluster import engines, failover, instance_writes, lag, links, replication, sync
 from benchmarks.harness import compare, plot, report
 from benchmarks.harness.bench import QUICK, Bench, Settings, choose_cores
@@ -65,6 +66,8 @@ def sections(selected: set[str]) -> list[Section]:
     ]
     rates = partial(throughput.run, groups=selected)
     return [
+        Section("From a click to a page", {"gesture"}, gesture.run, runs=1, takes_revision=True),
+        Section("Round trips to the first data", {"round-trips"}, round_trips.run, runs=1),
         Section("Idle connections", {"idle"}, memory.run, runs=3),
         Section("Growth", {"growth"}, growth.run, runs=1, takes_revision=True),
         Section("Rules", {"rules"}, rules.run, runs=1),
@@ -121,7 +124,7 @@ Compare only the ratios, because machines differ by a factor of three. The basel
 a row or [the description of its group](README.md#what-is-measured) names another. A target inside
 [the spread](README.md#ratios-and-their-spread) is "unclear".
 """
-OPEN_FILES = 12_000
+OPEN_FILES = 13_000
 FAILURES = (ServerError, LoadError, OSError, subprocess.SubprocessError, psutil.Error)
 """The errors that fail a single benchmark. They are reported, and the run continues."""
 

@@ -42,6 +42,7 @@ class Settings:
     :ivar deliveries: the approximate number of events delivered in one fan-out measurement.
     :ivar idle: the number of idle connections.
     :ivar hostile: the number of hostile connections.
+    :ivar streams: the number of event streams that are reset together.
     :ivar pages: the number of simulated browsers in ``crowd``, ``audience`` and ``signed-in``.
     :ivar workers: the number of processes of the node in the group ``audience``.
     :ivar tls: whether the browsers of ``crowd`` connect with TLS.
@@ -61,6 +62,7 @@ class Settings:
     idle: int = 5000
     keys: int = 1_000_000
     hostile: int = 10_000
+    streams: int = 12_000
     pages: int = 15_000
     workers: int = 2
     tls: bool = False
@@ -86,6 +88,7 @@ QUICK = Settings(
     idle=1000,
     keys=200_000,
     hostile=2000,
+    streams=2000,
     pages=400,
     duration=10,
 )
@@ -153,7 +156,7 @@ class Bench:
     ) -> Iterator[Node]:
         """Start a fresh node, and remove it at the end of the block."""
         created = Node(self.fresh_directory(), self._core, tree or self.tree, name, variables)
-        with self._running(created) as node:
+        with self.running(created) as node:
             yield node
 
     @contextlib.contextmanager
@@ -162,7 +165,7 @@ class Bench:
         if not self.with_redis:
             yield None
             return
-        with self._running(RedisServer(self.fresh_directory(), self._core, flush)) as redis:
+        with self.running(RedisServer(self.fresh_directory(), self._core, flush)) as redis:
             yield redis
 
     def baseline(self, earlier: Path | None) -> AbstractContextManager[Node | RedisServer | None]:
@@ -202,7 +205,8 @@ class Bench:
         return self._directory / f"server-{next(self._directory_numbers)}"
 
     @contextlib.contextmanager
-    def _running(self, server: AnyProcess) -> Iterator[AnyProcess]:
+    def running(self, server: AnyProcess) -> Iterator[AnyProcess]:
+        """Start a server, and remove it at the end of the block."""
         try:
             server.start()
             yield server

@@ -50,7 +50,14 @@ class Target:
         return result <= self.value
 
 
+TWO_FRAMES = Target(Reach.AT_MOST, 2 * 1000 / 60)
 TARGETS = {
+    "gesture-fast-small-added": TWO_FRAMES,
+    "gesture-fast-large-added": TWO_FRAMES,
+    "gesture-distant-small-added": TWO_FRAMES,
+    "gesture-distant-large-added": TWO_FRAMES,
+    "gesture-slow-small-added": TWO_FRAMES,
+    "gesture-slow-large-added": TWO_FRAMES,
     "set-1": Target(Reach.RATIO, 0.45),
     "set-16": Target(Reach.RATIO, 0.55),
     "set-100": Target(Reach.RATIO, 0.45),

@@ -22,7 +22,7 @@ from benchmarks.harness import sets
 from benchmarks.harness.bench import Bench, alternate
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
-from benchmarks.harness.servers import DATABASE, TOKEN, Node, closing_all
+from benchmarks.harness.servers import DATABASE, TOKEN, Node, ask, closing_all
 from benchmarks.harness.wire import Request, Ring, key_of, once, ring, value_of
 from benchmarks.single_node import fanout, throughput
 from benchmarks.web_pages import json_dialect
@@ -35,8 +35,8 @@ number, and the sequence number of the first command in the same batch."""
 
 KEYS = 10_000
 WATCHERS = 200
-"""The number of watchers. They do not respond to pings, so a measurement must finish within half a
-minute, before the node disconnects them."""
+"""The number of watchers. They ignore the periodic pings, so a measurement must finish within half
+a minute, before the node disconnects them."""
 _HEAD = b"%b /v1/db/%b/%b HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer %b\r\n"
 
 
@@ -181,10 +181,7 @@ def _json_watchers(node: Node, room: str) -> tuple[list[socket.socket], Ring]:
 
 
 def _streams(node: Node, room: str) -> tuple[list[socket.socket], Ring]:
-    streams = _http(node, WATCHERS)
-    for stream in streams:
-        request = _HEAD % (b"GET", DATABASE, f"events?watch={room}/*".encode(), TOKEN) + b"\r\n"
-        json_dialect.call(stream, request, b'"reset":')
+    streams = [json_dialect.open_stream(node, f"{room}/*") for _ in range(WATCHERS)]
     # The load generator detects an event by counting its two closing braces. The keep-alive
     # messages of an idle stream have none, so they are not counted.
     return streams, Ring([], 0, 2, 0, b"}")
@@ -210,6 +207,31 @@ def _deliveries(watch: Callable[[Node, str], tuple[list[socket.socket], Ring]], 
     return load
 
 
+def _confirmed_deliveries(size: int) -> Load:
+    """Return a workload like ``_deliveries``, whose watchers respond to the pings of flow control.
+
+    :param size: the bytes of the value. A larger one causes more pings.
+    """
+
+    @contextmanager
+    def load(bench: Bench, nodes: Sequence[Node]) -> Iterator[Turn]:
+        node = nodes[-1]
+        watchers, _ = _json_watchers(node, f"size{size}")
+        write = node.dialect.set(b"size%d/1" % size, b"!".rjust(size, b"x"))
+        writes = max(1, bench.settings.deliveries // 10 // WATCHERS)
+
+        def deliver() -> None:
+            for _ in range(writes):
+                ask(writer, write.data, 1)
+                for watcher in watchers:
+                    json_dialect.answer_pings(watcher, json_dialect.call(watcher, b"", b"x!"))
+
+        with closing_all([*node.connect(1), *watchers]) as (writer, *_):
+            yield partial(cost, nodes, deliver, writes * WATCHERS)
+
+    return load
+
+
 _ONCE = _numbered("set", value=value_of(1).decode())
 _ALONE = partial(_commands, clients=1, share=200)
 LOADS: dict[str, tuple[str, Load]] = {
@@ -219,6 +241,9 @@ LOADS: dict[str, tuple[str, Load]] = {
     "get-16": ("  depth 16", _commands(_classic, _get, 16, share=5)),
     "fanout": ("Delivery to a classic watcher", _deliveries(_classic_watchers, "classic")),
     "fanout-json": ("Delivery to a JSON watcher", _deliveries(_json_watchers, "json")),
+    "confirmed-30": ("  that responds to pings, 30 bytes", _confirmed_deliveries(30)),
+    "confirmed-1000": ("  the same, 1 kB", _confirmed_deliveries(1_000)),
+    "confirmed-10000": ("  the same, 10 kB", _confirmed_deliveries(10_000)),
     "events": ("Server-sent event", _deliveries(_streams, "events")),
     "once": ("JSON set with once", _commands(_json, _ONCE, share=50)),
     "rest": ("REST PUT", _ALONE(_http, _put)),

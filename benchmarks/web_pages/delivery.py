@@ -92,9 +92,10 @@ def _watch(server: Node | RedisServer, number: int) -> socket.socket:
 
 
 def _drain(watcher: socket.socket) -> bytes:
-    """Return what has arrived, without waiting."""
+    """Return what has arrived, without waiting, and confirm it as a browser does."""
     with suppress(BlockingIOError):
         if data := watcher.recv(1 << 16):
+            json_dialect.answer_pings(watcher, data)
             return data
         raise ServerError("the server has disconnected a watcher")
     return b""
@@ -124,7 +125,7 @@ class _Workload:
         bench.engine.drive([fill], PATIENCE)
 
     def send_pongs(self) -> None:
-        """Keep the watchers connected, since they do not respond to pings."""
+        """Keep the watchers connected, since they ignore the periodic pings."""
         if isinstance(self._server, Node):
             for watcher in self._watchers:
                 watcher.sendall(PONG)

@@ -12,6 +12,7 @@ import re
 import selectors
 import signal
 import socket
+import struct
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -47,6 +48,7 @@ HYPHEN = b"-"
 CHANGE = Ring([], 0, 1, 0, b"k")
 """Counts changes by the letter k of ``"key"``, which a heartbeat lacks. The watched key and its
 value must not contain that letter."""
+_PING = re.compile(rb"\x89\x10([0-9]{16})")
 _SENT = re.compile(rb'"value":"at([0-9.]+)')
 
 
@@ -89,6 +91,21 @@ def connect(node: Node, *patterns: str) -> socket.socket:
     for at in range(0, len(patterns), 1_000):
         call(page, framed("watch", patterns=patterns[at : at + 1_000]))
     return page
+
+
+def open_stream(node: Node, pattern: str) -> socket.socket:
+    """Open a stream of server-sent events that watches a pattern."""
+    stream = node.open_http()
+    line = b"GET /v1/db/%b/events?watch=%b HTTP/1.1\r\n" % (DATABASE, pattern.encode())
+    headers = b"Host: 127.0.0.1\r\nAuthorization: Bearer %b\r\n\r\n" % TOKEN
+    call(stream, line + headers, b'"reset":')
+    return stream
+
+
+def answer_pings(page: socket.socket, received: bytes) -> None:
+    """Respond to the pings of flow control in the received bytes, as a browser does."""
+    for payload in _PING.findall(received):
+        page.sendall(b"\x8a\x90\0\0\0\0" + payload)
 
 
 def run(bench: Bench, group: str) -> Iterator[Row]:
@@ -249,6 +266,27 @@ def _first_state(bench: Bench, node: Node) -> Iterator[Row]:
     yield Row("resume-first-wait", "  longest wait of another write", "ms", Side([max(waits)]))
 
 
+def _reset_streams(bench: Bench, node: Node) -> Iterator[Row]:
+    """Measure the stall when all event streams are reset together, as at a restart of the proxy."""
+    count = bench.settings.streams
+    with closing_all([open_stream(node, "room/*") for _ in range(count)]) as streams:
+        (other,) = node.connect(1)
+        probe = Channel(other, once(node.dialect.set(b"probe", b"1")), record=True, paced=True)
+        # The node is stopped meanwhile. Otherwise the result would depend on how many resets
+        # happen to arrive between two of its polls.
+        node.send_signal(signal.SIGSTOP)
+        for stream in streams:
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            stream.close()
+    with other:
+        cpu_before = node.cpu()
+        node.send_signal(signal.SIGCONT)
+        waits = bench.engine.drive([probe], 3 * bench.settings.seconds, 0.002).times
+    title = f"{count:,} event streams are reset: longest wait of a write"
+    yield Row("resets-wait", title, "ms", Side([1000 * max(waits)]))
+    yield Row("resets-cpu", "  CPU time of the node", "s", Side([node.cpu() - cpu_before]))
+
+
 def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
     with connect(node) as page:
         # Even a slow machine must have written all keys before the first one expires.
@@ -267,5 +305,6 @@ def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
 GROUPS = {
     "patterns": (_many_patterns, _stalled_reader),
     "resume": (_return_after_a_kill, _first_state),
+    "resets": (_reset_streams,),
     "expiry": (_expiry,),
 }

@@ -16,7 +16,7 @@ from tests.support.processes.command_line import nun_db, url
 from tests.support.processes.dev import Dev
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process
 from tests.support.processes.wire import create_with_rules
-from tests.support.slow_lines.round_trips import RoundTripProxy
+from tests.support.slow_lines.round_trips import RoundTripProxy, load_template
 
 QUIET_SECONDS = (0.15, 0.3, 0.6, 1.2, 2.4)
 """A busy machine can only raise a count, so a count above its goal is repeated with more time."""
@@ -50,14 +50,6 @@ FIVE_PAGES = """() => new Promise((resolve) => {
     else if (status === "canLoadMore") loadMore();
   });
 })"""
-FIRST_NOTES = """window.firstNotes = new Promise((resolve) => {
-  const { replaceChildren } = Element.prototype;
-  Element.prototype.replaceChildren = function (...children) {
-    if (this.id === "notes") resolve();
-    replaceChildren.apply(this, children);
-  };
-});"""
-"""Both templates fill the list ``notes`` when its watch has loaded, even if there are no notes."""
 
 Measure = Callable[[Any, RoundTripProxy], int]
 
@@ -94,13 +86,6 @@ def expect_round_trips(browser: Any, port: int, measure: Measure, goal: int) -> 
             break
     print(f"measured: {counts}")
     assert FEWEST <= min(counts) <= goal
-
-
-def load_template(page: Any, proxy: RoundTripProxy) -> int:
-    page.add_init_script(FIRST_NOTES)
-    page.goto(proxy.url, wait_until="commit")
-    page.wait_for_function("firstNotes.then(() => true)")
-    return proxy.round_trips
 
 
 def test_a_first_watch(browser: Any, node: Process) -> None:

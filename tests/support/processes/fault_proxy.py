@@ -6,6 +6,7 @@ blocks only its own sender.
 
 from __future__ import annotations
 
+import math
 import select
 import socket
 import threading
@@ -24,6 +25,7 @@ mode changes."""
 
 HOST = "127.0.0.1"
 READ_BYTES = 1 << 16
+PACKET_BYTES = 1460
 
 
 @dataclass(eq=False)
@@ -47,6 +49,8 @@ class FaultProxy:
         first data from the client, and whether the direction is that of the responses.
     :ivar request_delay: the latency from a client to the server, in seconds.
     :ivar response_delay: the latency in the other direction.
+    :ivar bandwidth: the bytes a second in each direction of each connection. The excess waits in
+        this proxy, as it does in the large buffers of a reverse proxy.
     :ivar targets: yields the port for each new connection; replace it to balance the load.
     :ivar accepted: the number of connections so far.
     :ivar passed: the number of chunks forwarded so far.
@@ -57,6 +61,7 @@ class FaultProxy:
     ) -> None:
         self.request_delay = 0.0
         self.response_delay = 0.0
+        self.bandwidth = math.inf
         self.accepted = 0
         self.passed = 0
         self.targets: Iterator[int] = repeat(target)
@@ -142,6 +147,7 @@ class FaultProxy:
         """Yield each chunk after its latency. Reading continues meanwhile, so that the latency does
         not limit the bandwidth."""
         in_flight: deque[tuple[float, bytes]] = deque()
+        busy_until = 0.0
         poller = select.poll()
         poller.register(source, select.POLLIN)
         while True:
@@ -154,13 +160,14 @@ class FaultProxy:
                     yield data
                     continue
             try:
-                data = source.recv(READ_BYTES)
+                data = source.recv(READ_BYTES if self.bandwidth == math.inf else PACKET_BYTES)
             except OSError:
                 data = b""
             if not data:
                 poller.unregister(source)
             delay = self.response_delay if is_response else self.request_delay
-            in_flight.append((time.monotonic() + delay, data))
+            busy_until = max(busy_until, time.monotonic()) + len(data) / self.bandwidth
+            in_flight.append((busy_until + delay, data))
 
     def _wait_while_delayed(self) -> Mode:
         with self._changed:

@@ -16,9 +16,17 @@ import socket
 import threading
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Self
+from typing import Any, Self
 
 HOST = "127.0.0.1"
+FIRST_NOTES = """window.firstNotes = new Promise((resolve) => {
+  const { replaceChildren } = Element.prototype;
+  Element.prototype.replaceChildren = function (...children) {
+    if (this.id === "notes") resolve();
+    replaceChildren.apply(this, children);
+  };
+});"""
+"""Both templates fill the list ``notes`` when its watch has loaded, even if there are no notes."""
 
 
 @dataclass(eq=False)
@@ -120,6 +128,14 @@ class RoundTripProxy:
             while connection.held and connection.held[0][0] <= self.round_trips:
                 _, data = connection.held.pop(0)
                 _forward(data, connection.client)
+
+
+def load_template(page: Any, proxy: RoundTripProxy) -> int:
+    """Open a template of ``nun-db init`` in a page, and return the round trips to its data."""
+    page.add_init_script(FIRST_NOTES)
+    page.goto(proxy.url, wait_until="commit")
+    page.wait_for_function("firstNotes.then(() => true)")
+    return proxy.round_trips
 
 
 def _forward(data: bytes, receiver: socket.socket) -> None:
