@@ -94,3 +94,10 @@ def test_the_hard_state_of_a_release_is_read() -> None:
         storage="s3",
         oplog="mirrored",
     )
+
+
+def test_the_suspension_of_a_storage_is_read() -> None:
+    """Without it, a moved node could take the snapshots of another node for its own."""
+    files = MemoryFiles()
+    files.contents[FILE_NAME] = bytearray((FORMATS / "2.5.0" / FILE_NAME).read_bytes())
+    assert NodeIdentity(files, random.Random(1)).hard_state.suspended_at == 45
