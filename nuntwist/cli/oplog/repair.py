@@ -25,7 +25,7 @@ from nuntwist.cli.oplog.common import (
     snapshot_files,
 )
 from nuntwist.cli.oplog.set_aside import check_allowed, check_names, download_others, set_aside
-from nuntwist.cli.output import CliError, complain, flush, say
+from nuntwist.cli.output import CliError, complain, flush, remark, say
 from nuntwist.cli.plugin_storage import open_plugin_storage
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
@@ -199,7 +199,14 @@ def _repair_with_plugin(files: Files, plugin: str, log: RepairPlan, yes: bool) -
 
     :param log: the repair that the log would need if there were no snapshots.
     """
-    held = _held_by_plugin(files, plugin)
+    try:
+        held = _held_by_plugin(files, plugin)
+    except CliError as error:
+        if not log.is_empty:
+            raise
+        say(NOT_DAMAGED)
+        remark(str(error))
+        return 0
     if not held.last:
         say(f"The storage {plugin} has no snapshots. If it should have some, check its settings.")
     todo = plan(files, held)

@@ -169,3 +169,10 @@ def test_the_copy_of_an_application_refuses_the_location_of_its_original(origina
     assert "has snapshots" in nun_db(*restore, **variables)[1]
     variables["OTHER_DISK"] += "-staging"
     assert nun_db(*restore, **variables)[0] == 0
+
+
+def test_a_repair_of_an_intact_log_only_warns_without_the_plugin(original: Process) -> None:
+    status, output = nun_db("oplog", "--dbs-dir", original.data, "repair")
+    assert status == 0
+    assert "The log is not damaged" in output
+    assert "with the settings and the plugins of the node" in output
