@@ -123,8 +123,7 @@ class PagePair:
             time.sleep(pause)
             self.writer.mouse.up()
         self._clicks += times
-        # By default Playwright would poll in each frame, which keeps the page drawing.
-        self.reader.wait_for_function(f"delays.size === {self._clicks}", polling=50)
+        self.reader.wait_for_function(f"delays.size === {self._clicks}")
         delays: list[float] = self.reader.evaluate("[...delays.values()]")
         return delays[-times:]
 

@@ -6,6 +6,11 @@ import { connect } from "/nuntwist.js";
 /** The milliseconds from each click to the callback, by the time of the click. */
 window.delays = new Map();
 
+// An idle browser starts a requested frame at once. A page with an animation, which this loop stands
+// for, has to wait for its next frame, and that is the slower case.
+const animate = () => requestAnimationFrame(animate);
+animate();
+
 const show = ({ clickedAt }) => {
   if (!(clickedAt > performance.timeOrigin) || window.delays.has(clickedAt)) return;
   window.delays.set(clickedAt, performance.timeOrigin + performance.now() - clickedAt);

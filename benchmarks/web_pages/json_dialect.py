@@ -284,7 +284,7 @@ def _reset_streams(bench: Bench, node: Node) -> Iterator[Row]:
         waits = bench.engine.drive([probe], 3 * bench.settings.seconds, 0.002).times
     title = f"{count:,} event streams are reset: longest wait of a write"
     yield Row("resets-wait", title, "ms", Side([1000 * max(waits)]))
-    yield Row("resets-cpu", "  CPU time of the node", "s", Side([node.cpu() - cpu_before]))
+    yield Row("resets-cpu", "  CPU time, with those writes", "s", Side([node.cpu() - cpu_before]))
 
 
 def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
