@@ -204,6 +204,7 @@ class Limits:
     """The limits of a node.
 
     A limit on writes needs a check in the writer and in both fast paths, which bypass the writer.
+    :mod:`nuntwist.operations.writes` has the steps.
 
     :ivar line: bytes of one command, WebSocket message or HTTP command.
     :ivar key: bytes of a key that is set or watched.

@@ -8,5 +8,7 @@ them from :mod:`nuntwist.plugins`. Keys are ``str``, and values are what ``json.
 - ``local_database``  the calls with which a listener reads and writes its database
 - ``storage_setup``   the parts of a node that a storage may use
 
-``OplogSetup`` names an interface itself, so it is defined beside that interface.
+``OplogSetup`` names an interface itself, so it is defined beside that interface. The classes of
+commands need the node: see :mod:`nuntwist.operations.plugins.commands`,
+:mod:`nuntwist.operations.context.context` and :mod:`nuntwist.operations.refused`.
 """
