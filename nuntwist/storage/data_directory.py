@@ -13,7 +13,7 @@ import os
 import struct
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import BinaryIO, Final
 
 from nuntwist.base.file_access import Files, Handle, InThread
@@ -264,6 +264,18 @@ class DiskFiles:
             return self._lock >= 0 and os.path.samestat(found, os.fstat(self._lock))
         except FileNotFoundError:
             return False
+
+
+def is_lock_held(path: os.PathLike[str]) -> bool:
+    """Whether a process has locked a file or a directory, which need not exist."""
+    try:
+        with suppress(FileNotFoundError), ExitStack() as cleanup:
+            descriptor = os.open(path, os.O_RDONLY)
+            cleanup.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    return False
 
 
 def sync_directory(path: str) -> None:

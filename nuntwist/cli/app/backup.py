@@ -53,6 +53,7 @@ from nuntwist.storage.data_directory import (
     LOCK_NAME,
     DiskFiles,
     flush_to_disk,
+    is_lock_held,
     make_directory,
     sync_directory,
 )
@@ -181,7 +182,7 @@ def _restore_copy(node: RemoteNode, folder: Path, flags: list[str]) -> None:
         _restore_into_directory(node, folder, flags, is_named=False)
     except NodeError:
         # Otherwise the next attempt would be refused. A pending restore is completed by the server.
-        if not RestoreRequest(data).pending.exists() and not _is_locked(data / LOCK_NAME):
+        if not RestoreRequest(data).pending.exists() and not is_lock_held(data / LOCK_NAME):
             with suppress(OSError):
                 empty_directory(data)
         raise
@@ -201,7 +202,7 @@ def _restore_into_directory(
         contents = verify(archive, str(folder / ARCHIVE), [])
     with file_errors(str(data)), ExitStack() as cleanup:
         check_disk_space(contents.stored_bytes.total(), _other_bytes(folder))
-        is_running = _is_locked(data / LOCK_NAME)
+        is_running = is_lock_held(data / LOCK_NAME)
         _check_accounts(folder, is_running)
         if (is_running or is_named) and not request.root.is_dir():
             # Only nun-db serve can restart its node, so any other node restores online.
@@ -211,7 +212,7 @@ def _restore_into_directory(
             return
         request.root.mkdir(mode=0o700, exist_ok=True)
         lock_path = request.root / LOCK_NAME
-        is_restoring = _is_locked(lock_path) or _is_locked(request.root)
+        is_restoring = is_lock_held(lock_path) or is_lock_held(request.root)
         if is_restoring or (is_running and request.pending.exists()):
             raise CliError("Another restore is running: wait until it has ended.")
         fcntl.flock(cleanup.enter_context(lock_path.open("ab")), fcntl.LOCK_EX)
@@ -256,7 +257,7 @@ def _served(node: RemoteNode) -> RemoteNode:
     """Return the node on ``$PORT``, unless the user has named another one."""
     source = click.get_current_context().find_root().get_parameter_source("host")
     # The NUN_URL of an instance names the load balancer, which may be unreachable from here.
-    is_in_instance = bool(os.environ.get("NUN_OPLOG")) and _is_locked(data_directory())
+    is_in_instance = bool(os.environ.get("NUN_OPLOG")) and is_lock_held(data_directory())
     if is_in_instance and source is click.core.ParameterSource.ENVIRONMENT:
         return replace(node, host=f"http://127.0.0.1:{os.environ.get('PORT') or 3013}")
     if source is click.core.ParameterSource.DEFAULT and os.environ.get("PORT"):
@@ -283,17 +284,6 @@ def _link_files(folder: Path) -> None:
             files.link_to_node(file)
     finally:
         _give_to_owner_of(data_directory(), Path(files.node_store.location))
-
-
-def _is_locked(path: Path) -> bool:
-    try:
-        with suppress(FileNotFoundError), ExitStack() as cleanup:
-            descriptor = os.open(path, os.O_RDONLY)
-            cleanup.callback(os.close, descriptor)
-            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    return False
 
 
 def _files_of(folder: Path) -> list[Path]:
@@ -373,9 +363,9 @@ def _submit(request: RestoreRequest, is_running: bool) -> None:
 def _wait_for_server(request: RestoreRequest) -> None:
     deadline = time.monotonic() + RESTART_SECONDS
     # The server holds this lock through all restarts of its node, unless it is of release 2.1.0.
-    was_locked = _is_locked(data_directory())
+    was_locked = is_lock_held(data_directory())
     while request.pending.exists() or request.finished.exists():
-        if was_locked and not _is_locked(data_directory()):
+        if was_locked and not is_lock_held(data_directory()):
             remark("The server has stopped: see its log.")
             return
         if time.monotonic() > deadline:

@@ -27,6 +27,7 @@ from nuntwist.cli.python_client import client_errors
 from nuntwist.client.child_node import describe_refusal, inherited_environment
 from nuntwist.client.env_file import ENV_FILE, env_file_variables, ignored_settings
 from nuntwist.config import NodeConfig
+from nuntwist.storage.data_directory import LOCK_NAME, is_lock_held
 
 DATA_DIRECTORY: Final = ".nuntwist"
 POLL_MS: Final = 400
@@ -73,6 +74,11 @@ def dev(folder: Path, name: str, port: int, hosts: tuple[str, ...], lan: bool) -
     # Fail early if this is not an application folder, because starting to watch a wrong folder,
     # such as the home directory, takes a long time.
     checked_rules(folder)
+    # The node would advise another data directory, which this command does not let you choose.
+    # It reports an unreadable directory well enough itself.
+    with suppress(OSError):
+        if is_lock_held(folder / DATA_DIRECTORY / LOCK_NAME):
+            raise CliError(f"A node is already running for {folder}: stop the other nun-db dev.")
     is_interrupted = False
 
     def interrupt(number: int, frame: object) -> None:

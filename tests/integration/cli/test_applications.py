@@ -307,3 +307,11 @@ def test_dev_reports_a_port_in_use_with_its_option(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         failed = nun_db("dev", f"--port={taken.getsockname()[1]}", str(tmp_path))
     assert "set another address with --port." in failed.stderr
+
+
+def test_a_second_dev_of_a_folder_says_to_stop_the_first(tmp_path: Path) -> None:
+    (tmp_path / "rules.toml").write_text('[keys.a]\nread = "anyone"\n')
+    with Dev(tmp_path):
+        failed = nun_db("dev", f"--port={free_ports(1)[0]}", str(tmp_path))
+    assert failed.returncode == 1
+    assert "is already running" in failed.stderr
