@@ -91,6 +91,9 @@ def test_a_copy_refuses_the_snapshots_that_its_original_has_written_since(
     original: Process, copy: Process
 ) -> None:
     copy.start().post("use-db d tok;set a copy;set b copy;set c copy")
+    # A restart must not move the log index from which snapshots count as foreign.
+    copy.stop()
+    copy.start()
     original.start().post("use-db d tok;set a original")
     original.stop()
     assert ask(copy, "declare", "copy")[0] == 0

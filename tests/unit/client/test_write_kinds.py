@@ -10,7 +10,8 @@ from typing import get_args, get_type_hints
 
 import pytest
 
-from nuntwist.client.calls.options import Operation
+from nuntwist.client.calls.options import Operation, operation_params_of
+from nuntwist.client.errors import Invalid
 from nuntwist.client.write_kinds import WRITE_KINDS
 from nuntwist.operations.writes.write_kinds import KINDS
 from tests.support.documents import ROOT
@@ -44,3 +45,9 @@ def test_the_javascript_client_has_each_kind() -> None:
 def test_the_javascript_types_have_each_kind(name: str) -> None:
     unions = re.findall(r"\bop\??: ([^;}]+)", (ROOT / "nuntwist/web" / name).read_text())
     assert set(re.findall(r"\w+", " ".join(unions))) == set(KINDS)
+
+
+@pytest.mark.parametrize(("kind", "field"), [("set", "by"), ("remove", "value")])
+def test_the_python_client_refuses_the_field_of_another_kind(kind: str, field: str) -> None:
+    with pytest.raises(Invalid, match=f"takes no `{field}`"):
+        operation_params_of({"op": kind, "key": "k", field: 1})

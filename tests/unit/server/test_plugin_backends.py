@@ -223,3 +223,12 @@ def test_an_exception_in_the_tick_of_a_log_is_only_reported() -> None:
     plugged.oplog.original.tick = Mock(side_effect=OSError)
     plugged.oplog.tick()
     assert plugged.calls.counters.plugin_errors == 1
+
+
+def test_a_suspended_storage_begins_no_snapshot() -> None:
+    begin = Mock()
+    plugged = Plugged(begin=begin)
+    plugged.storage.suspend("it may be a copy")
+    with pytest.raises(StorageUnavailable, match="it may be a copy"):
+        plugged.storage.begin(Mock(), None)
+    begin.assert_not_called()

@@ -12,6 +12,7 @@ import pytest
 
 from nuntwist.sessions.flow_control import MAX_PINGS, MIN_LIMIT, PING_BYTES, FlowControl
 from nuntwist.sessions.input import Reason
+from nuntwist.sessions.output import BEHIND, Output
 from nuntwist.testing import client_frame, split_frames
 from nuntwist.watches import catch_up
 from tests.support.memory_nodes.line import PING, PONG, LinePage
@@ -430,3 +431,11 @@ def test_pongs_that_arrive_together_after_a_stall_do_not_raise_the_limit() -> No
         flow.pong(frame[2:])
     flow.ping(excess=MIN_LIMIT)
     assert flow.is_congested
+
+
+def test_queued_output_makes_a_reader_slow_even_if_its_socket_has_room() -> None:
+    output = Output()
+    output.add_ready(bytes(BEHIND))
+    assert not output.is_slow
+    output.add_ready(b"x")
+    assert output.is_slow

@@ -1,0 +1,22 @@
+"""The checks of ``nun-db restore-app`` before it connects to PostgreSQL."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from nuntwist.cli.app import postgres_restore
+from nuntwist.cli.output import CliError
+
+
+def test_a_copy_is_not_restored_if_its_storage_has_snapshots(tmp_path: Path) -> None:
+    in_use = CliError("the prefix has snapshots")
+    with (
+        patch.object(postgres_restore, "require_unused_storage", side_effect=in_use),
+        pytest.raises(CliError, match="has snapshots"),
+    ):
+        postgres_restore.restore_into_postgres(
+            tmp_path / "keys", tmp_path / "accounts", allow_missing_files=False, is_copy=True
+        )
