@@ -50,11 +50,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests under tests/integration, and the property tests."""
+    """Mark the tests under tests/integration, and the property tests. Skip the slow cases."""
     if item.path.is_relative_to(_HERE / "integration"):
         item.add_marker(pytest.mark.integration)
     if is_hypothesis_test(getattr(item, "obj", None)):
         item.add_marker(pytest.mark.many_cases)
+    if item.get_closest_marker("campaign") and not CAMPAIGN:
+        item.add_marker(pytest.mark.skip(reason="`make campaign` runs this case"))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -57,7 +57,6 @@ CALLS_A_SECOND = {"merge": 120, "call": 30}
 DRAG_SECONDS = 30 if CAMPAIGN else 3
 ALLOWED_GROWTH = 1.0
 """The seconds by which the median lag of the last third may exceed that of the first."""
-in_campaign = pytest.mark.skipif(not CAMPAIGN, reason="`make campaign` runs this case")
 
 
 class Canvas:
@@ -147,7 +146,7 @@ def canvas(tmp_path: Path) -> Iterator[Canvas]:
         yield Canvas(scene, browser)
 
 
-@pytest.mark.parametrize("method", ["merge", pytest.param("call", marks=in_campaign)])
+@pytest.mark.parametrize("method", ["merge", pytest.param("call", marks=pytest.mark.campaign)])
 def test_two_users_drag_smoothly(canvas: Canvas, method: str) -> None:
     canvas.method = method
     canvas.serve()
@@ -157,7 +156,7 @@ def test_two_users_drag_smoothly(canvas: Canvas, method: str) -> None:
     canvas.check()
 
 
-@in_campaign
+@pytest.mark.campaign
 def test_a_large_stroke_can_be_dragged(canvas: Canvas) -> None:
     canvas.serve()
     for key in DRAGGED:
@@ -168,7 +167,7 @@ def test_a_large_stroke_can_be_dragged(canvas: Canvas) -> None:
     canvas.check()
 
 
-@in_campaign
+@pytest.mark.campaign
 def test_one_user_is_on_a_slow_line(canvas: Canvas, tmp_path: Path) -> None:
     canvas.serve()
     network = canvas.scene.network
@@ -184,7 +183,7 @@ def test_one_user_is_on_a_slow_line(canvas: Canvas, tmp_path: Path) -> None:
         canvas.check()
 
 
-@in_campaign
+@pytest.mark.campaign
 def test_the_users_are_on_different_instances(canvas: Canvas) -> None:
     canvas.serve("instances")
     canvas.open_page()
@@ -193,7 +192,7 @@ def test_the_users_are_on_different_instances(canvas: Canvas) -> None:
     canvas.check()
 
 
-@in_campaign
+@pytest.mark.campaign
 def test_a_reload_keeps_the_last_position(canvas: Canvas) -> None:
     canvas.serve()
     canvas.open_page()

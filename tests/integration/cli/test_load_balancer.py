@@ -189,6 +189,7 @@ def test_the_table_has_every_subcommand() -> None:
 
 
 @pytest.mark.skipif(WEED is None, reason="needs SeaweedFS")
+@pytest.mark.campaign
 def test_every_subcommand_works_through_a_load_balancer(
     balanced: Balanced, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:

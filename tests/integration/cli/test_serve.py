@@ -211,6 +211,7 @@ def test_a_copy_gets_a_new_secret_and_replaces_nothing(folder: Path) -> None:
     assert (staging / "accounts/secret").read_text() != secret
 
 
+@pytest.mark.campaign
 def test_ten_deployments_with_changed_rules_lose_no_call(tmp_path: Path) -> None:
     """The values of each release fit only its own rules, and its callers never pause."""
     (port,) = free_ports(1)
@@ -355,6 +356,7 @@ def import_debian(podman: tuple[str, ...], tmp_path: Path) -> None:
     run(*podman, "import", *changes, archive, "docker.io/library/python:3.11-slim")
 
 
+@pytest.mark.campaign
 def test_the_generated_image_serves_everything_on_one_port_and_restores_its_backup(
     podman: tuple[str, ...], folder: Path, tmp_path: Path
 ) -> None:

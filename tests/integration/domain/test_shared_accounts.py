@@ -291,6 +291,7 @@ def test_an_outage_signs_nobody_out_and_ends_unaided(on_postgres: Site, postgres
     assert newcomer.submit(CODE, code=code).status_code == 302
 
 
+@pytest.mark.campaign
 def test_a_read_only_primary_serves_tokens_and_is_left_for_a_promoted_standby() -> None:
     with (
         Postgres() as primary,

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import Any
 from zipfile import ZipFile
 
+import pytest
+
 from nuntwist.cli import main
 from nuntwist.client.env_file import env_file_variables
 from tests.support.documents import ROOT
@@ -208,6 +210,7 @@ def repair(machine: Machine) -> None:
     assert machine.run("find /var/lib/nuntwist ! -user nuntwist") == ""
 
 
+@pytest.mark.campaign
 def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machine(
     tmp_path: Path,
 ) -> None:

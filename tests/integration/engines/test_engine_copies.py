@@ -16,7 +16,6 @@ from typing import Any
 import pytest
 
 from tests.support.browsers.domain import Mail, served
-from tests.support.cases import CAMPAIGN
 from tests.support.documents import ROOT, blocks
 from tests.support.processes.harness import LIMIT, Process, wait_until
 from tests.support.processes.instances import Served, nun_db
@@ -29,7 +28,6 @@ from tests.support.servers.s3 import BUCKET, KEY_ID, SECRET, WEED, Seaweed, obje
 GUIDE = blocks(ROOT / "docs/operations/staging.md", "sh")
 ADVICE = "backup-app on the original, and restore-app under a new NUN_SET_NAME"
 UNREADY = "this node's engine lacks commits of the primary"
-in_campaign = pytest.mark.skipif(not CAMPAIGN, reason="`make campaign` runs this row")
 
 
 def succeed(*arguments: str | Path, **variables: str) -> str:
@@ -178,10 +176,10 @@ def by_directory_and_postgresql(original: Original) -> Served:
     "make_copy",
     [
         by_postgresql,
-        pytest.param(by_backup, marks=in_campaign),
-        pytest.param(by_oplog_recover, marks=in_campaign),
-        pytest.param(by_directory, marks=in_campaign),
-        pytest.param(by_directory_and_postgresql, marks=in_campaign),
+        pytest.param(by_backup, marks=pytest.mark.campaign),
+        pytest.param(by_oplog_recover, marks=pytest.mark.campaign),
+        pytest.param(by_directory, marks=pytest.mark.campaign),
+        pytest.param(by_directory_and_postgresql, marks=pytest.mark.campaign),
     ],
 )
 def test_a_copy_of_an_instance_leaves_it_as_it_was(
@@ -205,7 +203,7 @@ def node_on(server: nats.NatsServer, directory: Path) -> Process:
     return Process(directory, variables=variables | {"NUN_OPLOG": nats.url_of(server.port)})
 
 
-@in_campaign
+@pytest.mark.campaign
 @pytest.mark.parametrize("is_busy", [False, True])
 def test_a_copy_of_nats_leaves_the_original_as_it_was(tmp_path: Path, is_busy: bool) -> None:
     with nats.single(tmp_path) as server, node_on(server, tmp_path / "original") as node:

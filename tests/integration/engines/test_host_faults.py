@@ -21,9 +21,9 @@ DEADLINE = 20.0
 """Everything must work again this many seconds after a healthy path exists."""
 OUTAGE_SECONDS = 10.0 if CAMPAIGN else 3.0
 """How long the lab waits before it promotes the standby, or brings S3 back."""
-LONG_OUTAGE_SECONDS = 60.0 if CAMPAIGN else 14.0
+LONG_OUTAGE_SECONDS = 60.0
 """This is longer than a node takes to be cut off."""
-SLOW_COMMITS = (1.0, 3.0, 2.0, 3.0) * (5 if CAMPAIGN else 1) + (4.0, 4.0)
+SLOW_COMMITS = (1.0, 3.0, 2.0, 3.0) * 5 + (4.0, 4.0)
 CONNECTIONS = (
     "SELECT count(*) FROM pg_stat_activity WHERE usename = 'nuntwist' GROUP BY client_addr"
 )
@@ -162,16 +162,18 @@ def test_pages_resume_after_a_fault(lab: Lab, role: str, fault: str) -> None:
     check_deadline(f"{role} {fault}", lambda: run_row(lab, role, fault))
 
 
+@pytest.mark.campaign
 def test_pages_stay_connected_through_a_long_outage_of_postgresql(lab: Lab) -> None:
     check_deadline("long outage", lambda: run_long_outage(lab))
 
 
+@pytest.mark.campaign
 def test_slow_commits_of_postgresql_only_slow_the_pages(lab: Lab) -> None:
     # An upload needs several commits, and the one before it must end first.
     check_deadline("PostgreSQL slow", lambda: run_slow_commits(lab), 2 * DEADLINE)
 
 
-@pytest.mark.skipif(not CAMPAIGN, reason="`make campaign` runs this row")
+@pytest.mark.campaign
 def test_a_ban_reaches_a_user_whose_instance_has_lost_postgresql(lab: Lab) -> None:
     check_deadline("one instance loses PostgreSQL", lambda: run_ban(lab))
 

@@ -19,7 +19,6 @@ import pytest
 from nuntwist.client import connect
 from tests.support.browsers import browser
 from tests.support.browsers.domain import Mail, served
-from tests.support.cases import CAMPAIGN
 from tests.support.lab.ledger import check_ledger
 from tests.support.lab.pages import ACTIVITIES, LabPage, write_application
 from tests.support.processes.harness import LIMIT, no_trace_of_trouble
@@ -35,7 +34,7 @@ from tests.support.upgrades.workload import FUNCTIONS, Workload
 pytestmark = [
     *browser.pytestmark,
     pytest.mark.skipif(WEED is None, reason="needs SeaweedFS"),
-    pytest.mark.skipif(not CAMPAIGN, reason="`make campaign` runs this test"),
+    pytest.mark.campaign,
 ]
 HOSTS = ["127.0.94.2", "127.0.94.3", "127.0.94.4"]
 KEYS = 100_000

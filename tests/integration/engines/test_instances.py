@@ -181,6 +181,7 @@ def test_a_banned_user_is_deleted_through_a_secondary(
     assert user_at(ann, primary) != user
 
 
+@pytest.mark.campaign
 def test_writes_that_a_failover_has_lost_are_recovered_or_given_up(
     serve: Serve, settings: dict[str, str], tmp_path: Path
 ) -> None:
@@ -260,6 +261,7 @@ def test_instances_that_cannot_reach_each_other_name_the_remedy(
 
 
 @pytest.mark.skipif(WEED is None, reason="SeaweedFS is not installed")
+@pytest.mark.campaign
 def test_an_application_moves_to_instances_and_back_and_its_users_stay_signed_in(
     app: Path, serve: Serve, settings: dict[str, str], postgres: Postgres, tmp_path: Path
 ) -> None:

@@ -77,6 +77,7 @@ def test_no_write_is_lost_when_all_nodes_lose_their_disks(
         bank.audit()
 
 
+@pytest.mark.campaign
 def test_reads_continue_while_nats_is_down_and_writes_resume_afterwards(
     servers: list[NatsServer], tmp_path: Path
 ) -> None:

@@ -83,6 +83,7 @@ def compose_services(replacements: dict[str, str]) -> Any:
 
 
 @pytest.mark.skipif(sys.platform != "linux" or WEED is None, reason="needs Linux and SeaweedFS")
+@pytest.mark.campaign
 def test_a_page_outlives_its_primary_all_instances_and_a_restart_of_postgresql(
     tmp_path: Path, browser: Any
 ) -> None:

@@ -35,7 +35,6 @@ ROWS = [
     ("caddy", "node", "query", "firefox"),
     ("nginx", "node", "function", "webkit"),
 ]
-in_campaign = pytest.mark.skipif(not CAMPAIGN, reason="`make campaign` runs this case")
 
 
 @pytest.fixture
@@ -65,7 +64,7 @@ def test_a_page_on_a_slow_line_stays_current(
     assert max(age, write) < ALLOWED
 
 
-@in_campaign
+@pytest.mark.campaign
 @pytest.mark.parametrize("path", ["direct", "caddy"])
 def test_a_stall_is_not_replayed(scene: Scene, path: str) -> None:
     scene.serve()
@@ -87,7 +86,7 @@ def test_a_stall_is_not_replayed(scene: Scene, path: str) -> None:
     assert (len(replayed) < 20, age < 1.0) == (True, True)
 
 
-@in_campaign
+@pytest.mark.campaign
 def test_a_distant_client_keeps_up_with_a_megabyte_a_second(scene: Scene) -> None:
     scene.serve()
     for number in range(200):

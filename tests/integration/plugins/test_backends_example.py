@@ -188,6 +188,7 @@ def wait_for_writes(ledger: list[list[str]], places: set[int]) -> None:
     wait_until(lambda: all(len(ledger[place]) > goals[place] for place in places), "writes", 60)
 
 
+@pytest.mark.campaign
 def test_no_acknowledged_write_is_lost_when_the_primary_is_killed_or_frozen(
     installed: str, tmp_path: Path
 ) -> None:

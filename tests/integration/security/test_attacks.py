@@ -190,6 +190,7 @@ def test_a_recursive_schema_is_refused_and_so_are_its_trees(board: Board) -> Non
         assert attacks.write_tree(board.connect(HOSTILE), 25) == {"forbidden": 1}
 
 
+@pytest.mark.campaign
 def test_others_can_watch_after_visitors_have_filled_the_memory(
     board: Board, servers: Servers
 ) -> None:

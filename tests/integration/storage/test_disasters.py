@@ -28,7 +28,6 @@ from tests.support.processes.production import (
 )
 from tests.support.servers.s3 import BUCKET
 
-in_campaign = pytest.mark.skipif(not CAMPAIGN, reason="`make campaign` runs this case")
 RUNBOOKS = blocks(ROOT / "docs/operations/runbooks.md", "sh")
 (CHECK_THE_DATA,) = (block for block in RUNBOOKS if block.startswith("nun-db status"))
 DECLARE_MOVED = blocks(ROOT / "docs/reference/copies.md", "sh")[-1]
@@ -232,7 +231,7 @@ def test_a_moved_node_fails_the_checks_of_the_next_move_until_it_is_declared(
     production.until_complete(node.start())
 
 
-@in_campaign
+@pytest.mark.campaign
 def test_a_node_without_a_lasting_disk_has_overlapped_with_its_predecessor(
     production: Production,
 ) -> None:
@@ -259,7 +258,7 @@ def test_a_node_without_a_lasting_disk_has_overlapped_with_its_predecessor(
     production.until_complete(new)
 
 
-@in_campaign
+@pytest.mark.campaign
 @pytest.mark.parametrize("was_one_change", [False, True])
 def test_a_single_node_grows_into_a_replica_set(
     production: Production, was_one_change: bool

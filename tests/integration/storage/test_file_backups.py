@@ -20,6 +20,7 @@ CONTENT = random.Random(1).randbytes(6_000_000)
 
 
 @pytest.mark.skipif(WEED is None, reason="weed (SeaweedFS) is not installed")
+@pytest.mark.campaign
 def test_files_are_restored_into_s3_and_only_their_owner_purges_them(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -370,6 +370,7 @@ def test_connections_to_s3_that_are_cut_during_snapshots_corrupt_nothing(
         assert entries_of(left, read[number]) >= writer.values.items()
 
 
+@pytest.mark.campaign
 def test_an_s3_server_that_is_killed_during_snapshots_corrupts_nothing(
     s3: Seaweed, start: Start, proxy: FaultProxy, prefix: str
 ) -> None:
