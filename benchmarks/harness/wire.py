@@ -11,12 +11,15 @@ frame that is counted here has that length.
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
 VALUE_SIZE = 20
 KEY_SIZE = 16
+FLOW_PING = re.compile(rb"\x89\x10([0-9]{16})")
+"""A ping of flow control, which can precede or follow any message to a JSON watcher."""
 KEY_SPACE = 100_000
 PREFIX = b"key:0000001"
 """A prefix that matches 100,000 of a million keys."""
@@ -123,6 +126,11 @@ def resp(*words: bytes) -> bytes:
     """Encode one Redis command."""
     parts = b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
     return b"*%d\r\n%b" % (len(words), parts)
+
+
+def without_pings(frames: bytes) -> bytes:
+    """Return received WebSocket frames without the pings of flow control."""
+    return FLOW_PING.sub(b"", frames)
 
 
 def frame(text: bytes, mask: bytes) -> bytes:

@@ -20,7 +20,7 @@ from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import Node, ServerError, ask, closing_all
-from benchmarks.harness.wire import NunTcp, Ring, ring
+from benchmarks.harness.wire import NunTcp, Ring, ring, without_pings
 from benchmarks.single_node.processor import cost, processor_seconds, take_turns, until_idle
 from benchmarks.web_pages import json_dialect
 from tests.support.processes.launcher import own_cores, pin
@@ -108,7 +108,7 @@ def _call(page: socket.socket, method: str, **params: Any) -> bytes:
     """Send a request, and return all received bytes up to the end of its result."""
     page.sendall(json_dialect.framed(method, **params))
     data = b""
-    while b'"result"' not in data or not data.endswith(b"}"):
+    while b'"result"' not in data or not without_pings(data).endswith(b"}"):
         data += _receive(page)
     return data
 

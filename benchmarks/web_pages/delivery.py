@@ -32,6 +32,7 @@ from benchmarks.harness.servers import (
 )
 from benchmarks.harness.wire import once, resp, sets_in_order
 from benchmarks.single_node.fanout import PONG
+from benchmarks.single_node.processor import until_idle
 from benchmarks.web_pages import json_dialect, rules
 
 WATCHERS = (20, 200, 1_000)
@@ -129,6 +130,9 @@ class _Workload:
         if isinstance(self._server, Node):
             for watcher in self._watchers:
                 watcher.sendall(PONG)
+            # Two nodes that read their pongs together would compete for their core. A node that
+            # notices this pauses longer between its deliveries for the next two seconds.
+            until_idle(self._server)
 
     def measure(self) -> None:
         """Add one round to ``figures``."""

@@ -34,11 +34,13 @@ from benchmarks.harness.servers import (
     closing_all,
 )
 from benchmarks.harness.wire import (
+    FLOW_PING,
     KEY_SPACE,
     Ring,
     frame,
     once,
     random_sets,
+    without_pings,
 )
 from benchmarks.single_node import fanout, throughput
 from benchmarks.web_pages import reconnect
@@ -48,7 +50,6 @@ HYPHEN = b"-"
 CHANGE = Ring([], 0, 1, 0, b"k")
 """Counts changes by the letter k of ``"key"``, which a heartbeat lacks. The watched key and its
 value must not contain that letter."""
-_PING = re.compile(rb"\x89\x10([0-9]{16})")
 _SENT = re.compile(rb'"value":"at([0-9.]+)')
 
 
@@ -104,7 +105,7 @@ def open_stream(node: Node, pattern: str) -> socket.socket:
 
 def answer_pings(page: socket.socket, received: bytes) -> None:
     """Respond to the pings of flow control in the received bytes, as a browser does."""
-    for payload in _PING.findall(received):
+    for payload in FLOW_PING.findall(received):
         page.sendall(b"\x8a\x90\0\0\0\0" + payload)
 
 
@@ -231,7 +232,7 @@ def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
     with connect(node) as page, closing_all(node.connect(1)) as (writer,):
         ask(writer, b"".join(b"set cards/%d old\n" % at for at in range(1_000)), 1_000)
         for at in range(20):
-            response = call(page, framed("watch", patterns=[]))
+            response = without_pings(call(page, framed("watch", patterns=[])))
             positions.append(json.loads(response[2:])["result"]["position"])
             ask(writer, b"set other 1\n" * 100 + b"set cards/%d new\n" % at, 101)
     node.stop(signal.SIGKILL)

@@ -7,6 +7,7 @@ import socket
 import time
 
 from benchmarks.harness.servers import Node, ServerError
+from benchmarks.harness.wire import without_pings
 
 UPGRADE = (
     b"GET %b HTTP/1.1\r\nHost: bench\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
@@ -89,5 +90,5 @@ class _Client:
             self._login = b""
         if b"error" in rest:
             raise ServerError(f"a client that came back got {rest[:100]!r}")
-        self.is_back = rest.endswith(self._end)
+        self.is_back = without_pings(rest).endswith(self._end)
         return False
