@@ -17,7 +17,12 @@ keys."receipts/{id}" = { list = "anyone", write = "anyone", file.max_bytes = 100
 keys."members/{group}/{user}".write = "{user}"
 keys."expenses/{group}/{id}".write = "anyone"
 keys."names/{user}".write = "anyone"
-keys."messages/{room}/{id}" = { list = "anyone", write = "anyone", order_by = ["at"] }
+[keys."messages/{room}/{id}"]
+list = "anyone"
+write = "anyone"
+order_by = ["at"]
+# The random tests of paging write as fast as they can, which may exceed the default rate.
+rate = "1000/second"
 [functions.history]
 call = "anyone"
 [functions.moved_history]
