@@ -278,11 +278,14 @@ def status(node: RemoteNode, as_json: bool) -> int:
     not respond, has suspended its snapshots or its links, or has lost its S3 prefix.
     """
 
-    def ask(url: str) -> State | client.NuntwistError:
+    def ask(url: str) -> State | str:
+        """Return the report of a node, or the reason why it gave none."""
         try:
             return admin(node, [url]).status()
+        except client.Unauthorized as error:
+            return f"{url} refuses the login ({error}): check NUN_USER and NUN_PWD"
         except client.NuntwistError as error:
-            return error
+            return str(error)
 
     with client_errors(), ThreadPoolExecutor() as threads:
         responses = list(threads.map(ask, node.urls))

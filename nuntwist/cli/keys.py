@@ -50,6 +50,8 @@ _OPERATOR: Final = re.compile(r"[^=]*(?:[<>]|[!~^*]=|=\s*[=<>~!])")
 """Matches a condition whose operator is not a plain ``=``, such as ``n>=7`` or ``n==7``."""
 _EXPRESSION: Final = re.compile(r"^'.*'$|[\s,&|][\w.\[\]]+\s*(?:[=<>]|!=)")
 """Matches a value that has the quotes of SQL, or continues with another condition."""
+_VARIABLE: Final = re.compile(r"\$?\{[A-Za-z_]\w*\}")
+"""Matches a variable of a template in the rules, or of a JavaScript string, such as ``{id}``."""
 _Item = TypeVar("_Item")
 
 
@@ -303,9 +305,18 @@ def list_keys(
         if count:
             number = db.count(pattern, **query)
             say_json({"count": number} if as_json else number)
-        elif not _list(db, pattern, query, as_json) and not pattern.endswith("*"):
-            wider = shlex.quote(f"{pattern}*")
-            remark(printable(f"Nothing is listed; a pattern ends in *, as in {wider}."))
+        elif not _list(db, pattern, query, as_json):
+            _suggest_pattern(pattern)
+
+
+def _suggest_pattern(pattern: str) -> None:
+    """Print a hint if a pattern that matches no key is probably mistyped."""
+    if variable := _VARIABLE.search(pattern):
+        wider = shlex.quote(f"{pattern[: variable.start()]}*")
+        remark(printable(f"Nothing is listed; a pattern has no variables, as in {wider}."))
+    elif not pattern.endswith("*"):
+        wider = shlex.quote(f"{pattern}*")
+        remark(printable(f"Nothing is listed; a pattern ends in *, as in {wider}."))
 
 
 def _list(db: client.Database, pattern: str, query: dict[str, Any], as_json: bool) -> int:

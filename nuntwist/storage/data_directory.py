@@ -36,11 +36,11 @@ COPIED_AT_ONCE = 1 << 20
 
 IN_USE = (
     "The data directory {} is used by another process;"
-    " stop that node, or choose another directory with NUN_DBS_DIR or --dbs-dir."
+    " stop that node, or choose another directory with NUN_DBS_DIR."
 )
 UNUSABLE = (
-    "The data directory {} cannot be used: {}; the node must be able to write there. NUN_DBS_DIR or"
-    " --dbs-dir sets another one, but a node starts with no data in an empty directory."
+    "The data directory {} cannot be used: {}; the node must be able to write there. NUN_DBS_DIR"
+    " sets another one, but a node starts with no data in an empty directory."
 )
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)

@@ -88,6 +88,11 @@ def test_a_failed_command_prints_one_sentence_and_writes_nothing(
     assert run("ls", "-d", "d") == (0, "", "")
 
 
+def test_status_names_the_node_that_refuses_the_password(run: Run, shared: Process) -> None:
+    refusal = f"{url(shared)} refuses the login (Invalid token): check NUN_USER and NUN_PWD."
+    is_refused(run("-p", "wrong", "status"), refusal)
+
+
 def test_a_user_with_read_permission_can_get_but_not_set(run: Run, shared: Process) -> None:
     shared.admin("use-db d tok", "set k 1", "create-user ana pw", "set-permissions ana r =k")
     assert run("-u", "ana", "get", "-d", "d", "-t", "pw", "k").out == "1\n"
@@ -170,6 +175,21 @@ def test_rm_takes_a_name_with_an_inner_star_only_as_an_existing_key(run: Run, db
     db.set("user:*:name", 1)
     assert run("rm", "-d", "d", "user:*:name").err == ""
     assert "only at its end" in run("rm", "-d", "d", "user:*:name").err
+
+
+@pytest.mark.parametrize(
+    ("given", "suggested"),
+    [
+        ("posts", "posts*"),
+        ("posts/{id}", "posts/*"),
+        ("posts/{id}*", "posts/*"),
+        ("rooms/${room}/posts/*", "rooms/*"),
+    ],
+)
+def test_an_empty_listing_suggests_a_pattern(run: Run, given: str, suggested: str) -> None:
+    outcome = run("ls", "-d", "d", given)
+    assert outcome[:2] == (0, "")
+    assert outcome.err.endswith(f"as in '{suggested}'.\n")
 
 
 def test_ls_pages_through_a_query(run: Run, db: Database, monkeypatch: pytest.MonkeyPatch) -> None:

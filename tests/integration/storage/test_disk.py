@@ -159,8 +159,10 @@ def test_the_directory_lock_excludes_a_second_process_until_the_first_exits(tmp_
         assert child.stdout.readline() == b"locked\n"
         with pytest.raises(StartError) as caught:
             files.lock()
-        assert str(caught.value).startswith(
+        # The advice names no option, because nun-db serve has none for the directory.
+        assert str(caught.value) == (
             f"The data directory {tmp_path} is used by another process;"
+            " stop that node, or choose another directory with NUN_DBS_DIR."
         )
         child.send_signal(signal.SIGKILL)
         child.wait(30)
