@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial, reduce
+from functools import partial
 from typing import Any
 
 from msgspec import Raw, json
@@ -102,15 +102,20 @@ class EphemeralKeys:
         self._refused = {}
 
     def renew(self) -> None:
-        """Set the keys marked for renewal again, except those with a pending write. A pending merge
-        is no reason to wait, because it needs the key."""
+        """Set the keys marked for renewal again, except those with a pending write.
+
+        A pending merge needs the key, so it is a reason to wait only if its request has a
+        condition: the renewal would change the version, or store a patch that the node has refused.
+        """
         if not self._unrenewed:
             return
         busy = set()
         sent_merges = []
-        for request in self._requests:
-            for operation in request.operations if request.kind is RequestKind.WRITE else ():
-                if operation["op"] != "merge":
+        writes = (request for request in self._requests if request.kind is RequestKind.WRITE)
+        for request in writes:
+            has_condition = request.has_condition
+            for operation in request.operations:
+                if has_condition or operation["op"] != "merge":
                     busy.add(operation.get("key"))
                 elif request.may_be_done:
                     sent_merges.append(operation)
@@ -121,11 +126,15 @@ class EphemeralKeys:
                 continue
             params: dict[str, Any] = {"key": key, "ephemeral": True, "renew": True}
             if own.value:
-                # A merge that has run on the previous connection does not run again.
-                patches = (merge["value"] for merge in sent_merges if merge["key"] == key)
-                params["value"] = reduce(_merged, patches, own.value)
+                params["value"] = own.value
             if own.until is not None:
                 params["ttl_ms"] = round((own.until - self._seconds()) * 1000)
+            # A merge that has run on the previous connection does not run again.
+            for merge in (sent for sent in sent_merges if sent["key"] == key):
+                if own.value:
+                    params["value"] = _merged(params["value"], merge["value"])
+                if merge.get("ttl_ms"):
+                    params["ttl_ms"] = merge["ttl_ms"]
             self._requests.ask("set", params, partial(self._renewed, key, own))
 
     def _renewed(self, key: str, own: _EphemeralKey, outcome: Body | NuntwistError) -> None:

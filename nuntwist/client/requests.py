@@ -156,8 +156,13 @@ class PendingRequest:
             self.method in WRITE_KINDS
             and WRITE_KINDS[self.method].argument == "value"
             and bool(self.params.get("ephemeral"))
-            and self.params.keys().isdisjoint(("if_version", "if_exists"))
+            and not self.has_condition
         )
+
+    @property
+    def has_condition(self) -> bool:
+        """Whether any of its operations depends on the version or the existence of a key."""
+        return any("if_version" in write or "if_exists" in write for write in self.operations)
 
     @property
     def operations(self) -> list[dict[str, Any]]:

@@ -1,7 +1,7 @@
 // State that lasts only as long as the session: its ephemeral keys and its published messages.
 
 import { isTemporary } from "./errors.js";
-import { operationsOf } from "./requests.js";
+import { hasCondition, operationsOf } from "./requests.js";
 import { THROTTLE_MS } from "./throttle.js";
 import { cloneOf, matches, merged, rounded } from "./values.js";
 import { writeKindOf } from "./write_kinds.js";
@@ -108,23 +108,29 @@ export class Presence {
   }
 
   /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending merge
-   * is no reason to wait, because it needs the key. */
+   * needs the key, so it is a reason to wait only if its request has a condition: the renewal would
+   * change the version, or store a patch that the node has refused. */
   renew() {
     if (!this.#unrenewed.size) return;
     const requests = [...this.#requests.waiting.values()];
-    const operations = requests.flatMap(operationsOf);
-    const written = new Set(operations.filter(({ op }) => op !== "merge").map(({ key }) => key));
+    const written = new Set();
+    for (const operations of requests.map(operationsOf)) {
+      const isConditional = operations.some(hasCondition);
+      for (const { op, key } of operations) if (isConditional || op !== "merge") written.add(key);
+    }
     for (const key of this.#unrenewed) {
       if (written.has(key)) continue;
       this.#unrenewed.delete(key);
       const own = this.owned.get(key);
       if (!own) continue;
       let { value } = own;
+      let ttl_ms = own.until ? own.until - Date.now() : undefined;
       // A merge that has run on the previous socket does not run again.
       for (const sent of requests.filter((request) => request.sent).flatMap(operationsOf)) {
-        if (sent.key === key && value !== undefined) value = merged(value, sent.value);
+        if (sent.key !== key) continue;
+        if (value !== undefined) value = merged(value, sent.value);
+        ttl_ms = sent.ttl_ms ?? ttl_ms;
       }
-      const ttl_ms = own.until ? own.until - Date.now() : undefined;
       const params = { key, value, ttl_ms, ephemeral: true, renew: true };
       this.#connection.ask("set", params).catch((error) => {
         if (isTemporary(error)) {

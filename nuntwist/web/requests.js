@@ -93,13 +93,15 @@ const isRead = (call) =>
  * @param {Call} call */
 const needsNumber = (call) => !isRead(call) && !call.isUnnumbered;
 
+/** Whether an operation depends on the version or the existence of its key.
+ * @param {{if_version?: string, if_exists?: boolean}} operation */
+export const hasCondition = ({ if_version, if_exists }) => (if_version ?? if_exists) !== undefined;
+
 /** Whether a call is an unconditional write of an ephemeral key. Such a write is idempotent, so it
  * is safe without a sequence number.
  * @param {Call} call */
 const isPresenceWrite = ({ method, params }) =>
-  params.ephemeral &&
-  WRITE_KINDS.get(method)?.argument === "value" &&
-  (params.if_version ?? params.if_exists) === undefined;
+  params.ephemeral && WRITE_KINDS.get(method)?.argument === "value" && !hasCondition(params);
 
 /** The requests of a session. Each is retried on every new socket until it has a response. */
 export class Requests {

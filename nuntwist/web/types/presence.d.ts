@@ -25,7 +25,8 @@ export declare class Presence {
      * @param {Request} request @param {any} result */
     record(request: Request, result: any): void;
     /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending merge
-     * is no reason to wait, because it needs the key. */
+     * needs the key, so it is a reason to wait only if its request has a condition: the renewal would
+     * change the version, or store a patch that the node has refused. */
     renew(): void;
     /** Send a message once, when there is a connection.
      * @param {{key: string, value: any}} params @param {AbortSignal} [signal] */

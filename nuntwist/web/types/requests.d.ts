@@ -94,6 +94,12 @@ export declare const byStamp: (left: {
 /** Return "write" or "read" if a call is a classic command that sets that concern.
  * @param {Call} call */
 export declare const concernOf: ({ method, params }: Call) => string | undefined;
+/** Whether an operation depends on the version or the existence of its key.
+ * @param {{if_version?: string, if_exists?: boolean}} operation */
+export declare const hasCondition: ({ if_version, if_exists }: {
+    if_version?: string;
+    if_exists?: boolean;
+}) => boolean;
 /** The requests of a session. Each is retried on every new socket until it has a response. */
 export declare class Requests {
     #private;
