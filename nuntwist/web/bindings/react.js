@@ -2,7 +2,7 @@
 
 import { useEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
 import { copyOfData, shareInherited, shareUnchanged } from "./structural-sharing.js";
-import { keepSubscribed, watchFileUrl } from "./watching.js";
+import { addListener, keepSubscribed, watchFileUrl } from "./watching.js";
 import { invalid, isAboutRights } from "../errors.js";
 import { checked, cloneOf, copyOf } from "../values.js";
 
@@ -166,7 +166,8 @@ function watchStore(db, start, texts, history, { share = shareInherited(), isPri
     if (!groupName || membership || hasResult) return current;
     const group = groups.get(db)?.get(groupName);
     if (group) group.isAwaited = true;
-    const result = group?.latest?.session === db.id ? group.latest.result : undefined;
+    const latest = group?.latest;
+    const result = latest?.session === db.id ? latest?.result : undefined;
     if (result !== inherited) current = inherit(result);
     inherited = result;
     return current;
@@ -174,13 +175,8 @@ function watchStore(db, start, texts, history, { share = shareInherited(), isPri
 
   /** @param {Watched | undefined} result of another hook @returns {Watched} */
   function inherit(result) {
-    try {
-      const hasData = result && !result.loading && !result.error;
-      return hasData ? { ...result, data: copyOfData(result.data), retry } : initial;
-    } catch {
-      // The application has put something into the data that cannot be copied.
-      return initial;
-    }
+    const hasData = result && !result.loading && !result.error;
+    return hasData ? { ...result, data: copyOfData(result.data), retry } : initial;
   }
 
   function begin() {
@@ -389,7 +385,7 @@ function useResult(db, start, texts, options = {}) {
 /** @param {Database | null | undefined} db @param {"status" | "problem" | "user"} event */
 function useSubscribe(db, event) {
   return useMemo(
-    () => (/** @type {() => void} */ notify) => (db ? db.on(event, notify) : () => {}),
+    () => (/** @type {() => void} */ notify) => (db ? addListener(db, event, notify) : () => {}),
     [db, event],
   );
 }

@@ -1,10 +1,12 @@
 // Keeps the identity of the unchanged parts of a hook's result, for `React.memo`.
 
-import { copyOf } from "../values.js";
-
 /** The JSON text that each object had when it was handed to the application.
  * @type {WeakMap<object, string>} */
 const originalTexts = new WeakMap();
+/** The entries that each Map had when it was handed to the application. Two arrays are much faster
+ * to make than a copy of the Map.
+ * @type {WeakMap<Map<string, any>, {keys: string[], values: any[]}>} */
+const originalEntries = new WeakMap();
 
 /** @param {unknown} value @returns {value is Record<string, any>} */
 const isContainer = (value) => typeof value === "object" && value !== null;
@@ -72,13 +74,28 @@ export function shareUnchanged(previous, next) {
   return root.next;
 }
 
-/** Copy the data of one hook for another. The result of a query function is copied as it was before
- * the application could modify it. It throws if the data is no longer JSON.
+/** Record the content of a watch's result, before the application can modify it.
  * @param {any} data */
+function recordOriginal(data) {
+  if (data instanceof Map) {
+    const values = [...data.values()];
+    originalEntries.set(data, { keys: [...data.keys()], values });
+    values.forEach(recordOriginal);
+  } else if (isContainer(data) && !originalTexts.has(data)) {
+    originalTexts.set(data, JSON.stringify(data));
+  }
+}
+
+/** Copy the data of one hook for another, as it was before the application could modify it.
+ * @param {any} data @returns {any} */
 export function copyOfData(data) {
-  if (data instanceof Map) return new Map(copyOf([...data]));
+  const entries = originalEntries.get(data);
+  if (entries) {
+    const copies = entries.values.map(copyOfData);
+    return new Map(entries.keys.map((key, index) => [key, copies[index]]));
+  }
   const text = originalTexts.get(data);
-  return text ? shareUnchanged(undefined, JSON.parse(text)) : copyOf({ data }).data;
+  return text ? shareUnchanged(undefined, JSON.parse(text)) : data;
 }
 
 /** Return a function like `shareUnchanged` for the results of one watch. The client keeps their
@@ -103,6 +120,7 @@ export function shareInherited() {
       if (isFirst && hasContent([...previous], [...next])) next = previous;
     }
     isFirst = false;
+    recordOriginal(next);
     return next;
   };
 }

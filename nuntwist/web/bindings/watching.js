@@ -1,11 +1,19 @@
 // What the bindings for React, TanStack DB and Yjs share: a watch that recovers from a refusal.
 // This file also has the watch of a file's URL, for `useFileUrl`.
 
-/** @import { Database, NuntwistError, Tell } from "../types/nuntwist.js" */
+/** @import { Database, Listeners, NuntwistError, Tell } from "../types/nuntwist.js" */
 
 /** Begins a watch, and returns a function that ends it.
  * @typedef {(db: Database, tell: Tell<any>,
  *   onError: (error: NuntwistError, isSubscribed?: boolean) => void) => () => void} Subscribe */
+
+/**
+ * Call `db.on`, which a hand-written test double of the database may lack.
+ * @template {keyof Listeners} Name
+ * @param {Database} db @param {Name} event @param {Listeners[Name]} listener
+ * @returns {() => void} a function that removes the listener
+ */
+export const addListener = (db, event, listener) => db.on?.(event, listener) ?? (() => {});
 
 /**
  * Call `db.watch` through `keepSubscribed`.
@@ -86,14 +94,14 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
 
   function trackWrites() {
     let { pending } = db;
-    stopTrackingWrites ??= db.on("pending", () => {
+    stopTrackingWrites ??= addListener(db, "pending", () => {
       const hasWriteFinished = db.pending < pending;
       pending = db.pending;
       if (hasWriteFinished) reconsider();
     });
   }
 
-  const stopTrackingUser = db.on("user", () => {
+  const stopTrackingUser = addListener(db, "user", () => {
     if (db.id === id) return refusal && reconsider();
     id = db.id;
     onOtherUser?.();
@@ -176,7 +184,7 @@ export function watchFileUrl(db, key, show, onError) {
   });
   const timer = setInterval(renew, RENEW_URL_MS);
   // The timer does not run while the device sleeps, and the client may now be on another node.
-  const stopTrackingStatus = db.on("status", () => db.status === "online" && renew());
+  const stopTrackingStatus = addListener(db, "status", () => db.status === "online" && renew());
   return () => {
     stop();
     stopTrackingStatus();

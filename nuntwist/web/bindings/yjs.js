@@ -2,7 +2,7 @@
 
 import { Awareness } from "y-protocols/awareness";
 import * as Y from "yjs";
-import { keepWatching } from "./watching.js";
+import { addListener, keepWatching } from "./watching.js";
 import { shareAwareness } from "./yjs-awareness.js";
 import { ConfirmedUpdates } from "./yjs-losses.js";
 import { decode, documentOf, isApplied, join, parseName, planFold, split } from "./yjs-updates.js";
@@ -137,12 +137,12 @@ export class NuntwistProvider {
       () => doc.off("update", onUpdate),
       () => doc.off("destroy", destroy),
       () => LIFECYCLE.forEach((type) => globalThis.removeEventListener?.(type, flush, true)),
-      db.on("status", () => this.#refresh()),
-      db.on("user", () => this.#checkUser()),
-      db.on("pending", () => {
+      addListener(db, "status", () => this.#refresh()),
+      addListener(db, "user", () => this.#checkUser()),
+      addListener(db, "pending", () => {
         this.#hadBacklog ||= db.status !== "online";
       }),
-      db.on("error", (error, write) => this.#recover(error, write)),
+      addListener(db, "error", (error, write) => this.#recover(error, write)),
     ];
     this.once("synced", () => this.#checkBacklog());
     if (this.#settings.connect) this.connect();

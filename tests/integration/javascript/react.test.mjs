@@ -426,17 +426,49 @@ test("a route that replaces another with the same watch keeps its result and its
   assert.equal(db.watches.open, 0);
 });
 
-test("a second equal hook has its own values, and loses the modifications of the first", async (t) => {
+test("a second equal hook has its own values, and never sees the modifications of the first", async (t) => {
   const db = open(t);
-  await Promise.all([1, 2].map((id) => db.set(`twins/${id}`, { id })));
+  const rows = [1, 2, 3].map((id) => [`twins/${id}`, { tags: ["a", "b"] }]);
+  await Promise.all(rows.map(([key, value]) => db.set(key, value)));
   const first = mount(useWatch, db, "twins/*");
-  (await first.loaded()).data.get("twins/1").isEditing = true;
+  const { data } = await first.loaded();
+  data.get("twins/1").tags.reverse();
+  data.get("twins/1").save = () => {};
+  data.delete("twins/3");
   const second = mount(useWatch, db, "twins/*");
-  const unmodified = second.last.data.get("twins/2");
-  assert.notEqual(unmodified, first.last.data.get("twins/2"));
-  await until(() => !second.last.data.get("twins/1").isEditing);
-  assert.equal(second.last.data.get("twins/2"), unmodified);
+  assert.deepEqual([...second.results[0].data], rows);
+  const inherited = second.last.data.get("twins/2");
+  assert.notEqual(inherited, data.get("twins/2"));
+  await db.set("twins/4", 4);
+  await until(() => first.last.data.has("twins/4") && second.last.data.has("twins/4"));
+  assert.equal(second.last.data.get("twins/2"), inherited);
+  // Both hooks now have modified values from an earlier result.
+  inherited.tags.pop();
+  const third = mount(useWatch, db, "twins/*");
+  assert.deepEqual([...third.results[0].data], [...rows, ["twins/4", 4]]);
+  for (const view of [first, second, third]) view.unmount();
+});
+
+test("a second equal hook on one key never sees the modifications of the first", async (t) => {
+  const db = open(t);
+  await db.set("twin", { text: "milk" });
+  const first = mount(useWatch, db, "twin");
+  (await first.loaded()).data.isEditing = true;
+  const second = mount(useWatch, db, "twin");
+  assert.deepEqual(second.results[0].data, { text: "milk" });
   for (const view of [first, second]) view.unmount();
+});
+
+test("the hooks accept a test double that has only what they read", async () => {
+  const watch = (pattern, options, callback) => {
+    callback({ text: "milk" });
+    return () => {};
+  };
+  const double = { status: "online", watch };
+  const view = mount(() => ({ ...useWatch(double, "note"), status: useStatus(double) }));
+  await until(() => view.last?.data);
+  assert.deepEqual([view.last.data, view.last.status], [{ text: "milk" }, "online"]);
+  view.unmount();
 });
 
 test("a write visits no hook that has its result", async (t) => {
