@@ -40,6 +40,7 @@ from benchmarks.single_node import (
 from benchmarks.web_pages import (
     attacks,
     audience,
+    audience_cost,
     crowd,
     delivery,
     files,
@@ -91,6 +92,7 @@ def sections(selected: set[str]) -> list[Section]:
         Section("Instances", {"instances"}, instance_writes.run, runs=1, takes_revision=True),
         Section("Large audiences", {"crowd"}, crowd.run, runs=1, takes_revision=True),
         Section("An audience on workers", {"audience"}, audience.run, runs=1),
+        Section("The cost of an audience", {"audience-cost"}, audience_cost.run, runs=3),
         Section("A signed-in visitor", {"visitor"}, visitor.run, runs=1, takes_revision=True),
         Section("A signed-in crowd", {"signed-in"}, signed_in.run, runs=1),
         Section("Query functions", {"functions"}, query_functions.run, runs=1),

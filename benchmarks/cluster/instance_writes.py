@@ -16,9 +16,9 @@ from pathlib import Path
 import psutil
 
 from benchmarks.harness.bench import Bench, alternate
+from benchmarks.harness.browser_caller import BrowserCaller
 from benchmarks.harness.figures import ENOUGH_ROUNDS, Row, Side
 from benchmarks.harness.servers import ServedApplication
-from tests.support.inputs.attacks import Caller
 
 INSTANCES = 3
 RATES = (20, 100)
@@ -92,7 +92,7 @@ class Deployment:
         self._pids["primary"] = [server.pid for server in servers if _is_primary(server)]
         with ExitStack() as stack:
             visitors = [
-                stack.enter_context(Caller(server.http_address, "app")) for server in servers
+                stack.enter_context(BrowserCaller(server.http_address, "app")) for server in servers
             ]
             turns = ((visitor, number) for number in itertools.count(1) for visitor in visitors)
             # Keep the work that follows a start or a login out of the idle time.
@@ -109,7 +109,7 @@ class Deployment:
         return results
 
     def _write(
-        self, turns: Iterator[tuple[Caller, int]], writes: int
+        self, turns: Iterator[tuple[BrowserCaller, int]], writes: int
     ) -> tuple[dict[str, float], float]:
         """Write at even intervals. Return the CPU time of each part in ms, and the seconds."""
         before = self._cpu_milliseconds()

@@ -1,9 +1,10 @@
 """Thousands of simulated browsers in one thread, each behaving like the JavaScript client.
 
-Each client (a :class:`Page`) opens a WebSocket, logs in as an anonymous visitor with a session
-name, numbers its writes, and responds to pings. After a lost connection it backs off, and resumes
-with its token and its resume token (``position``). To save CPU time it decodes only responses. Of
-the change notifications it stores only the last one, which contains the resume token.
+Each client (a :class:`Page`) opens a compressed WebSocket, logs in as an anonymous visitor with a
+session name, numbers its writes, and responds to pings after a round trip. After a lost connection
+it backs off, and resumes with its token and its resume token (``position``). To save CPU time it
+decodes only responses. Of a change notification it inflates only the beginning, which contains the
+resume token.
 """
 
 from __future__ import annotations
@@ -19,15 +20,18 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from benchmarks.harness.servers import DATABASE, ServerError
-from benchmarks.harness.wire import frame
+from benchmarks.harness.wire import DEFLATED_TEXT, frame, inflate
 from benchmarks.web_pages.reconnect import UPGRADE
 
 PAGES_OF_AN_ADDRESS = 50
 """How many clients share one source address. This is well below the number of new anonymous users
 that the tutorial's rules allow for an address."""
+ROUND_TRIPS = (0.02, 0.3)
+"""The shortest and the longest delay of a client's pongs, in seconds."""
 
 # These timeouts, in seconds, are those of nuntwist/web/connection.js for a client with one URL.
 SILENCE = 35.0
@@ -42,6 +46,8 @@ _HANDSHAKE = UPGRADE % (b"/v1/ws?database=" + DATABASE)
 _MASK = b"\x5a\xa5\x0f\xf0"
 _HEARTBEAT_END = b'"changes":[]}}'
 _CHANGES = b'{"jsonrpc":"2.0","method":"changes"'
+_HEAD_BYTES = 110
+"""The position of a ``changes`` notification is within this many bytes of its beginning."""
 _POSITION = re.compile(rb'"position":"([^"]*)"')
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 _TEXT = 0x81
@@ -83,6 +89,7 @@ class Page:
         self.address_number = number // PAGES_OF_AN_ADDRESS
         self.on_changes: Callable[[bytes], None] | None = None
         self._audience = audience
+        self._round_trip = random.Random(number).uniform(*ROUND_TRIPS)
         self._session = random.randbytes(16).hex()
         self._token: str | None = None
         self._last_changes = b""
@@ -103,6 +110,12 @@ class Page:
         self._needs_tls = False
         self._missing = 0
         self._heard = 0.0
+
+    @property
+    def position(self) -> str:
+        """The resume token up to which the client has all changes; empty before its first watch."""
+        found = _POSITION.search(self._last_changes)
+        return found[1].decode() if found else self._position
 
     # -- the connection ----------------------------------------------------------------------
 
@@ -140,8 +153,7 @@ class Page:
         may_be_restarting = not self._is_open and self._failures < RESTART_ATTEMPTS
         limit = RESTART_RETRY if may_be_restarting else LAST_RETRY
         self.close()
-        if found := _POSITION.search(self._last_changes):
-            self._position = found[1].decode()
+        self._position = self.position
         maximum = min(limit, FIRST_RETRY * 2**self._failures)
         self._failures += 1
         self._audience.later(least + random.random() * maximum, self.open)
@@ -259,7 +271,11 @@ class Page:
         return len(head) + 4
 
     def _read_frame(self, kind: int, payload: bytes) -> None:
-        if kind == _TEXT:
+        if kind == DEFLATED_TEXT:
+            head = inflate(payload, _HEAD_BYTES)
+            is_head_enough = head.startswith(_CHANGES) and self.on_changes is None
+            self._read_frame(_TEXT, head if is_head_enough else inflate(payload))
+        elif kind == _TEXT:
             self._heard = self._audience.now
             if payload.startswith(_CHANGES):
                 if b'"position"' in payload:
@@ -269,10 +285,14 @@ class Page:
             else:
                 self._read_message(json.loads(payload))
         elif kind == _PING:
-            self._send(bytes([_PONG]) + frame(payload, _MASK)[1:])
+            self._audience.later(self._round_trip, partial(self._send_pong, self._socket, payload))
         elif kind == _CLOSE:
             self._send(bytes([_CLOSE]) + frame(payload[:2], _MASK)[1:])
             self._reconnect("closed")
+
+    def _send_pong(self, connection: socket.socket | None, payload: bytes) -> None:
+        if self._socket is connection:
+            self._send(bytes([_PONG]) + frame(payload, _MASK)[1:])
 
     def _read_message(self, message: Any) -> None:
         error = message.get("error", {}).get("data", {})
@@ -315,6 +335,12 @@ class Page:
             # The first write of this client's ``online/`` key has no response yet, and was sent
             # again above. Wait for that response too.
             self._missing += 1
+
+    def watch(self, params: Params) -> None:
+        """Start another watch on this connection. The client is not current until it has loaded."""
+        self._audience.current.discard(self)
+        self._missing += 1
+        self._ask("watch", params, self._watched)
 
     def _name(self) -> Params:
         key = f"online/{self.user}/tab"

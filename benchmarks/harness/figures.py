@@ -109,6 +109,8 @@ TARGETS = {
     "crowd-tls": Target(Reach.TIMES, 1.2),
     "audience-overload": Target(Reach.TIMES, 1.3),
     "audience-split": Target(Reach.AT_MOST, 20.0),
+    "audience-cost-50-wait": Target(Reach.AT_MOST, 100.0),
+    "audience-cost-1000-wait": Target(Reach.AT_MOST, 100.0),
     "engines-nats-primary-p99": Target(Reach.AT_MOST, 20.0),
     "engines-nats-reader-p99": Target(Reach.AT_MOST, 20.0),
     "engines-postgresql-primary-p99": Target(Reach.AT_MOST, 20.0),

@@ -27,9 +27,10 @@ from benchmarks.harness.audience import (
     RESPONSE,
     RESTART_ATTEMPTS,
     RESTART_RETRY,
+    ROUND_TRIPS,
     SILENCE,
 )
-from benchmarks.harness.wire import frame
+from benchmarks.harness.wire import BROWSER_HEADERS, DEFLATED_TEXT, frame, inflate
 
 # With http://localhost, the accounts server would turn its limits off.
 SITE = "notes.localhost"
@@ -62,6 +63,7 @@ _UPGRADE = (
     "Connection: Upgrade",
     "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==",
     "Sec-WebSocket-Version: 13",
+    *BROWSER_HEADERS,
 )
 _REFUSED = "close code 4013"
 _MASK = bytes(4)
@@ -185,6 +187,7 @@ class SignedInPage:
         self._agent = agent
         self._patterns = patterns
         self._session = randbytes(16).hex()
+        self._round_trip = uniform(*ROUND_TRIPS)
         self._token = ""
         self._is_unreachable = False
         self._probing_until = 0.0
@@ -365,9 +368,16 @@ class SignedInPage:
             payload = await reader.readexactly(size)
             if kind == _CLOSE:
                 raise ConnectionError(f"close code {int.from_bytes(payload[:2])}")
+            if kind == DEFLATED_TEXT:
+                payload = inflate(payload)
             if kind != _PING:
                 return json.loads(payload)
-            self._writer.write(_PONG + frame(payload, _MASK)[1:])
+            self._tasks.create_task(self._send_pong(payload))
+
+    async def _send_pong(self, payload: bytes) -> None:
+        # The delay is the same for each pong, so they keep their order.
+        await asyncio.sleep(self._round_trip)
+        self._writer.write(_PONG + frame(payload, _MASK)[1:])
 
     def _receive(self, message: Any) -> None:
         params = message.get("params", {})

@@ -11,18 +11,31 @@ frame that is counted here has that length.
 from __future__ import annotations
 
 import random
-import re
+import zlib
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import accumulate
+from string import ascii_lowercase
 from typing import Protocol
 
 VALUE_SIZE = 20
 KEY_SIZE = 16
-FLOW_PING = re.compile(rb"\x89\x10([0-9]{16})")
-"""A ping of flow control, which can precede or follow any message to a JSON watcher."""
+BROWSER_HEADERS = (
+    "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
+    "Sec-WebSocket-Extensions: permessage-deflate; client_max_window_bits",
+)
+"""The headers of a browser's handshake that change what the node sends."""
+DEFLATED_TEXT = 0xC1
+"""The first byte of a frame that holds a compressed message."""
+TEXT, PING = 1, 9
+"""The opcodes of WebSocket frames."""
 KEY_SPACE = 100_000
 PREFIX = b"key:0000001"
 """A prefix that matches 100,000 of a million keys."""
+_VOCABULARY = [
+    "".join(random.Random(rank).choices(ascii_lowercase, k=2 + rank % 7)) for rank in range(5_000)
+]
+_ZIPF_WEIGHTS = list(accumulate(1 / rank for rank in range(1, len(_VOCABULARY) + 1)))
 
 
 def key_of(number: int) -> bytes:
@@ -128,9 +141,41 @@ def resp(*words: bytes) -> bytes:
     return b"*%d\r\n%b" % (len(words), parts)
 
 
-def without_pings(frames: bytes) -> bytes:
-    """Return received WebSocket frames without the pings of flow control."""
-    return FLOW_PING.sub(b"", frames)
+def split_frames(data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
+    """Return the opcode and inflated payload of a server's frames, and the incomplete rest."""
+    frames = []
+    at = 0
+    while len(data) - at >= 2:
+        size = data[at + 1]
+        start = at + 2
+        if size >= 126:
+            start += 2 if size == 126 else 8
+            size = int.from_bytes(data[at + 2 : start])
+        if start + size > len(data):
+            break
+        payload = data[start : start + size]
+        if data[at] == DEFLATED_TEXT:
+            payload = inflate(payload)
+        frames.append((data[at] & 0x0F, payload))
+        at = start + size
+    return frames, data[at:]
+
+
+def inflate(payload: bytes, limit: int = 0) -> bytes:
+    """Return the message in a compressed frame (RFC 7692, 7.2.2).
+
+    :param limit: how many bytes of its beginning are needed; 0 for all.
+    """
+    return zlib.decompressobj(-zlib.MAX_WBITS).decompress(payload + b"\x00\x00\xff\xff", limit)
+
+
+def words(size: int, rng: random.Random) -> str:
+    """Return ``size`` characters that compress as well as prose does.
+
+    Repeated letters would compress too well, and random bytes not at all.
+    """
+    chosen = rng.choices(_VOCABULARY, cum_weights=_ZIPF_WEIGHTS, k=size // 3 + 1)
+    return " ".join(chosen)[:size]
 
 
 def frame(text: bytes, mask: bytes) -> bytes:

@@ -20,7 +20,7 @@ from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import Node, ServerError, ask, closing_all
-from benchmarks.harness.wire import NunTcp, Ring, ring, without_pings
+from benchmarks.harness.wire import NunTcp, Ring, ring
 from benchmarks.single_node.processor import cost, processor_seconds, take_turns, until_idle
 from benchmarks.web_pages import json_dialect
 from tests.support.processes.launcher import own_cores, pin
@@ -30,7 +30,6 @@ SMALL, MIDDLE = 1_000, 100_000
 """The numbers of keys on the two smaller nodes. The large one has ``Settings.keys``."""
 TURN_SECONDS = 0.05
 TOP: dict[str, Any] = {"pattern": "rooms/*", "order_by": "votes", "reverse": True, "limit": 20}
-_END = b'"position":'
 
 
 def _key(room: int, place: int) -> bytes:
@@ -97,19 +96,14 @@ def _check(response: bytes, text: bytes, times: int) -> None:
         raise ServerError(f"{text!r} was expected {times} times in {response[:200]!r}")
 
 
-def _receive(page: socket.socket) -> bytes:
-    data = page.recv(1 << 16)
-    if not data or b'"error"' in data:
-        raise ServerError(f"a client got {data[-200:]!r}")
-    return data
-
-
 def _call(page: socket.socket, method: str, **params: Any) -> bytes:
-    """Send a request, and return all received bytes up to the end of its result."""
+    """Send a request, and return all messages up to its response."""
     page.sendall(json_dialect.framed(method, **params))
     data = b""
-    while b'"result"' not in data or not without_pings(data).endswith(b"}"):
-        data += _receive(page)
+    while b'"result"' not in data:
+        data += b"".join(json_dialect.receive(page))
+        if b'"error"' in data:
+            raise ServerError(f"a client got {data[-200:]!r}")
     return data
 
 
@@ -225,7 +219,7 @@ def _build(node: Node, name: str, title: str, query: dict[str, Any]) -> Iterator
             begin = time.monotonic()
             work.append(cost([node], partial(ask, probe, b"ping\n", 2), 1_000))
             waits.append((time.monotonic() - begin) * 1_000)
-        json_dialect.call(page, b"", _END)
+        json_dialect.call(page, b"")
     yield Row(f"growth-{name}", title, "s", Side([processor_seconds(node) - before]))
     yield Row(f"growth-{name}-wait", "  longest wait of others", "ms", Side([max(work)]))
     yield Row(f"growth-{name}-clock", "  the same in wall-clock time", "ms", Side([max(waits)]))

@@ -23,7 +23,7 @@ from benchmarks.harness.bench import Bench, alternate
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import DATABASE, TOKEN, Node, ask, closing_all
-from benchmarks.harness.wire import Request, Ring, key_of, once, ring, value_of
+from benchmarks.harness.wire import Request, Ring, key_of, once, ring, value_of, words
 from benchmarks.single_node import fanout, throughput
 from benchmarks.web_pages import json_dialect
 
@@ -210,21 +210,23 @@ def _deliveries(watch: Callable[[Node, str], tuple[list[socket.socket], Ring]], 
 def _confirmed_deliveries(size: int) -> Load:
     """Return a workload like ``_deliveries``, whose watchers respond to the pings of flow control.
 
-    :param size: the bytes of the value. A larger one causes more pings.
+    :param size: the bytes of the value. A larger one is compressed, and causes more pings.
     """
 
     @contextmanager
     def load(bench: Bench, nodes: Sequence[Node]) -> Iterator[Turn]:
         node = nodes[-1]
         watchers, _ = _json_watchers(node, f"size{size}")
-        write = node.dialect.set(b"size%d/1" % size, b"!".rjust(size, b"x"))
+        rng = random.Random(1)
         writes = max(1, bench.settings.deliveries // 10 // WATCHERS)
 
         def deliver() -> None:
             for _ in range(writes):
-                ask(writer, write.data, 1)
+                # Each value is new, because the node caches the compression of equal messages.
+                value = words(size - 1, rng).encode() + b"!"
+                ask(writer, node.dialect.set(b"size%d/1" % size, value).data, 1)
                 for watcher in watchers:
-                    json_dialect.answer_pings(watcher, json_dialect.call(watcher, b"", b"x!"))
+                    json_dialect.call(watcher, b"", b"!", confirms=True)
 
         with closing_all([*node.connect(1), *watchers]) as (writer, *_):
             yield partial(cost, nodes, deliver, writes * WATCHERS)

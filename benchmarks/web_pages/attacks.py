@@ -16,6 +16,7 @@ from functools import partial
 
 from benchmarks.harness import sets
 from benchmarks.harness.bench import Bench
+from benchmarks.harness.browser_caller import BrowserCaller
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, ServerError
 from benchmarks.single_node.processor import processor_seconds, until_idle
@@ -53,6 +54,11 @@ class _Board:
         caller = Caller(self.nodes[place].http_address, DATABASE.decode(), source, **login)
         return self._stack.enter_context(caller)
 
+    def visitor(self, place: int = 0) -> Caller:
+        """Log in as the page of an honest visitor, at the node with the index ``place``."""
+        page = BrowserCaller(self.nodes[place].http_address, DATABASE.decode())
+        return self._stack.enter_context(page)
+
     def admin(self) -> Caller:
         """Log in as the admin."""
         return self.connect(HONEST, user=USER, token=PASSWORD)
@@ -64,7 +70,7 @@ class _Board:
     def reader(self, place: int = 0) -> HonestReader:
         """Connect a well-behaved client that measures the latency of its reads during an attack."""
         clock = partial(processor_seconds, self.nodes[place])
-        return HonestReader(self.connect(HONEST, place), clock)
+        return HonestReader(self.visitor(place), clock)
 
     def work(self) -> list[float]:
         """Return the CPU time of each node so far."""
@@ -142,7 +148,7 @@ def _windows(bench: Bench) -> Iterator[Row]:
     title = f"{users * 200:,} windows and {cards} votes at once, three nodes"
     with _board(bench, title, cards, 3) as board:
         callers, outcomes = attacks.open_windows(board.connect, users, 200)
-        voter = board.connect(HONEST)
+        voter = board.visitor()
         with attacks.reading(callers):
             until_idle(board.nodes[0])
             epoch = board.nodes[0].state()["epoch"]
@@ -206,7 +212,7 @@ def _fill_with_bounds(
             logins: dict[str, Callable[[], Caller]] = {
                 "admin": board.admin,
                 "token": partial(board.connect, HONEST, token=TOKEN.decode()),
-                "visitor": partial(board.connect, HONEST),
+                "visitor": board.visitor,
             }
             refused = {name: float(not attacks.can_watch(login)) for name, login in logins.items()}
             memory = board.nodes[0].memory()

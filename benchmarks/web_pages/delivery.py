@@ -88,15 +88,17 @@ def _watch(server: Node | RedisServer, number: int) -> socket.socket:
     else:
         (watcher,) = server.connect(1)
         ask(watcher, resp(b"PSUBSCRIBE", b"fan/*"), 6)
-    watcher.setblocking(False)
+    # With a timeout, Python would wait for data in spite of MSG_DONTWAIT.
+    watcher.settimeout(None)
     return watcher
 
 
-def _drain(watcher: socket.socket) -> bytes:
+def _drain(server: Node | RedisServer, watcher: socket.socket) -> bytes:
     """Return what has arrived, without waiting, and confirm it as a browser does."""
     with suppress(BlockingIOError):
-        if data := watcher.recv(1 << 16):
-            json_dialect.answer_pings(watcher, data)
+        if isinstance(server, Node):
+            return b"".join(json_dialect.receive(watcher, confirms=True, flags=socket.MSG_DONTWAIT))
+        if data := watcher.recv(1 << 16, socket.MSG_DONTWAIT):
             return data
         raise ServerError("the server has disconnected a watcher")
     return b""
@@ -180,7 +182,7 @@ class _Workload:
                     self._drain_some()
                     self._write(b"fan/%d" % len(due))
                 for ready, _ in poller.select(due[0] - time.monotonic() if due else 1.0):
-                    data = unparsed[ready.data] + _drain(ready.data)
+                    data = unparsed[ready.data] + _drain(self._server, ready.data)
                     unparsed[ready.data] = data.rpartition(b">")[2]
                     now = time.monotonic()
                     # The initial state of a watch has the timestamps of earlier measurements.
@@ -191,7 +193,7 @@ class _Workload:
 
     def _drain_some(self) -> None:
         for _ in range(min(DRAINED_PER_WRITE, len(self._untimed))):
-            _drain(self._untimed[0])
+            _drain(self._server, self._untimed[0])
             self._untimed.rotate()
 
     def _write(self, key: bytes) -> None:

@@ -1,7 +1,8 @@
 """Benchmarks of the JSON-RPC protocol: watchers of patterns, and bursts of work.
 
 JSON frames have no newlines, so the load generator detects complete responses by counting hyphens:
-a key's version contains one, and an error none.
+a key's version contains one, and an error none. It does not inflate, so it suits only messages of
+up to 1 KiB. All other code reads with ``receive``.
 """
 
 from __future__ import annotations
@@ -34,13 +35,15 @@ from benchmarks.harness.servers import (
     closing_all,
 )
 from benchmarks.harness.wire import (
-    FLOW_PING,
     KEY_SPACE,
+    PING,
+    TEXT,
     Ring,
     frame,
     once,
     random_sets,
-    without_pings,
+    split_frames,
+    words,
 )
 from benchmarks.single_node import fanout, throughput
 from benchmarks.web_pages import reconnect
@@ -69,25 +72,67 @@ def login(**names: str) -> bytes:
     return framed("login", database=DATABASE.decode(), token=TOKEN.decode(), **names)
 
 
-def call(page: socket.socket, request: bytes, end: bytes = b'"result"') -> bytes:
-    """Send a request, read until ``end`` has arrived, and return the last bytes received.
+def receive(page: socket.socket, *, confirms: bool = False, flags: int = 0) -> list[bytes]:
+    """Read up to the end of a frame, and return the inflated messages, of which there may be none.
 
+    :param confirms: whether to respond to the pings of flow control. A client that has responded
+        once must go on, or the node holds its changes back.
+    :param flags: the flags of the first ``recv``.
+    :raise ServerError: the connection was closed.
+    """
+    frames, rest = split_frames(_read(page, flags))
+    while rest:
+        more, rest = split_frames(rest + _read(page))
+        frames += more
+    for opcode, payload in frames:
+        if confirms and opcode == PING and payload:
+            page.sendall(b"\x8a" + frame(payload, bytes(4))[1:])
+    return [payload for opcode, payload in frames if opcode == TEXT]
+
+
+def _read(connection: socket.socket, flags: int = 0) -> bytes:
+    if data := connection.recv(1 << 16, flags):
+        return data
+    raise ServerError("a client was disconnected")
+
+
+def call(
+    page: socket.socket, request: bytes, text: bytes = b'"result"', *, confirms: bool = False
+) -> bytes:
+    """Send a request, and return the first message that contains ``text``.
+
+    :param confirms: as for ``receive``.
     :raise ServerError: an error has arrived, or the connection was closed.
     """
     page.sendall(request)
+    while True:
+        for received in receive(page, confirms=confirms):
+            if b'"error"' in received:
+                raise ServerError(f"a client got {received[-200:]!r}")
+            if text in received:
+                return received
+
+
+def _request(connection: socket.socket, request: bytes, end: bytes) -> None:
+    """Send an HTTP request, and read until ``end`` has arrived."""
+    connection.sendall(request)
     data = b""
     while end not in data:
-        more = page.recv(1 << 18)
-        data = data[-200:] + more
-        if not more or b'"error"' in data:
+        data = data[-200:] + _read(connection)
+        if b'"error"' in data:
             raise ServerError(f"a client got {data[-200:]!r}")
-    return data
+
+
+def open_page(node: Node) -> socket.socket:
+    """Open a WebSocket with the handshake of a browser."""
+    page = node.open_web()
+    _request(page, reconnect.UPGRADE % b"/v1/ws", b"\r\n\r\n")
+    return page
 
 
 def connect(node: Node, *patterns: str) -> socket.socket:
     """Open a WebSocket, log in, and watch some patterns."""
-    page = node.open_web()
-    call(page, reconnect.UPGRADE % b"/v1/ws", b"\r\n\r\n")
+    page = open_page(node)
     call(page, login(session=f"{random.getrandbits(64):x}"))
     for at in range(0, len(patterns), 1_000):
         call(page, framed("watch", patterns=patterns[at : at + 1_000]))
@@ -99,14 +144,8 @@ def open_stream(node: Node, pattern: str) -> socket.socket:
     stream = node.open_http()
     line = b"GET /v1/db/%b/events?watch=%b HTTP/1.1\r\n" % (DATABASE, pattern.encode())
     headers = b"Host: 127.0.0.1\r\nAuthorization: Bearer %b\r\n\r\n" % TOKEN
-    call(stream, line + headers, b'"reset":')
+    _request(stream, line + headers, b'"reset":')
     return stream
-
-
-def answer_pings(page: socket.socket, received: bytes) -> None:
-    """Respond to the pings of flow control in the received bytes, as a browser does."""
-    for payload in FLOW_PING.findall(received):
-        page.sendall(b"\x8a\x90\0\0\0\0" + payload)
 
 
 def run(bench: Bench, group: str) -> Iterator[Row]:
@@ -154,14 +193,16 @@ def _stalled_reader(bench: Bench, node: Node) -> Iterator[Row]:
     """Measure the delay for watchers in 100 rooms, with and without a client that watches all rooms
     and never reads."""
     grown: list[float] = []
+    filler = words(10_000, random.Random(1)).encode()
 
     def turn(has_stalled: bool) -> float:
         with closing_all([connect(node, "room/*")] if has_stalled else []):
             before = node.memory()
             # Fill the kernel's socket buffers first. They hold several megabytes, and until they
-            # are full the node does not notice that a client has stopped reading.
-            for _ in range(800):
-                ask(writer, b"set room/none %b\n" % (b"x" * 10_000), 1)
+            # are full the node does not notice that a client has stopped reading. These
+            # writes are about 8 MB after compression.
+            for _ in range(1_700):
+                ask(writer, b"set room/none %b\n" % filler, 1)
             p99 = percentile(_delays(writer, pages, bench.settings.seconds), 0.99)
             grown.extend([(node.memory() - before) / 1e6] * has_stalled)
         return p99 * 1000
@@ -195,7 +236,7 @@ def _delays(writer: socket.socket, pages: list[socket.socket], seconds: float) -
                 if time.monotonic() > begin + PATIENCE:
                     raise ServerError("a change did not arrive")
                 for ready, _ in poller.select(1.0):
-                    sent = _SENT.findall(ready.data.recv(1 << 16))
+                    sent = _SENT.findall(b"".join(receive(ready.data)))
                     delays += [time.monotonic() - float(sent_at) for sent_at in sent]
     return delays
 
@@ -232,8 +273,8 @@ def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
     with connect(node) as page, closing_all(node.connect(1)) as (writer,):
         ask(writer, b"".join(b"set cards/%d old\n" % at for at in range(1_000)), 1_000)
         for at in range(20):
-            response = without_pings(call(page, framed("watch", patterns=[])))
-            positions.append(json.loads(response[2:])["result"]["position"])
+            response = call(page, framed("watch", patterns=[]))
+            positions.append(json.loads(response)["result"]["position"])
             ask(writer, b"set other 1\n" * 100 + b"set cards/%d new\n" % at, 101)
     node.stop(signal.SIGKILL)
     node.start()
@@ -295,7 +336,7 @@ def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
         for at in range(0, KEY_SPACE, 500):
             ttl = int((begin + at / KEY_SPACE - time.monotonic()) * 1000)
             sets = [{"key": f"k{at + n}", "value": 1, "ttl_ms": ttl} for n in range(500)]
-            call(page, framed("transaction", operations=sets), b"]}}")
+            call(page, framed("transaction", operations=sets))
         call(page, framed("watch", patterns=[f"k{KEY_SPACE - 1}"]))
         time.sleep(max(0.0, begin - time.monotonic()))
         seconds, waits, _ = _beside(bench, node, lambda: call(page, b"", b"expired"))

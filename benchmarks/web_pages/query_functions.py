@@ -13,7 +13,7 @@ from typing import Any
 
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, percentile
-from benchmarks.harness.servers import DATABASE, Node, ServerError
+from benchmarks.harness.servers import DATABASE, Node
 from benchmarks.single_node.fanout import PONG
 from benchmarks.single_node.processor import cost, take_turns
 from benchmarks.web_pages.json_dialect import call, connect, framed
@@ -59,15 +59,6 @@ def _keep_open(pages: Sequence[socket.socket]) -> None:
         call(pages[-1], framed("get", key="none"))
 
 
-def _read_until(page: socket.socket, text: bytes) -> None:
-    """Read from a client's socket until a text has arrived."""
-    data = b""
-    while text not in data:
-        if not (more := page.recv(1 << 16)):
-            raise ServerError("a client with a live query was disconnected")
-        data += more
-
-
 def _start(bench: Bench, running: ExitStack) -> Node:
     folder = bench.fresh_directory()
     (folder / "public").mkdir(parents=True)
@@ -98,7 +89,7 @@ def _fan_out(node: Node, pages: Sequence[socket.socket]) -> float:
         for _ in range(WRITES):
             text = _post(writer)
             for page in pages:
-                _read_until(page, text)
+                call(page, b"", text)
 
     _keep_open(pages)
     with connect(node) as writer:
@@ -149,7 +140,7 @@ def _delay_during_reruns(node: Node, pages: Sequence[socket.socket]) -> float:
                 began = time.perf_counter()
                 call(other, framed("get", key="none"))
                 delays.append(time.perf_counter() - began)
-            _read_until(page, text)
+            call(page, b"", text)
     return 1_000 * percentile(delays, 0.99)
 
 

@@ -7,12 +7,15 @@ import socket
 import time
 
 from benchmarks.harness.servers import Node, ServerError
-from benchmarks.harness.wire import without_pings
+from benchmarks.harness.wire import BROWSER_HEADERS, TEXT, split_frames
 
 UPGRADE = (
     b"GET %b HTTP/1.1\r\nHost: bench\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n"
+    + "\r\n".join(BROWSER_HEADERS).encode()
+    + b"\r\n\r\n"
 )
+"""The handshake of a browser, with a placeholder for the path."""
 PATIENCE = 120.0
 
 
@@ -88,7 +91,9 @@ class _Client:
                 raise ServerError(f"a client that came back got {head[:100]!r}")
             self.socket.sendall(self._login)
             self._login = b""
-        if b"error" in rest:
-            raise ServerError(f"a client that came back got {rest[:100]!r}")
-        self.is_back = without_pings(rest).endswith(self._end)
+        frames, _ = split_frames(rest)
+        messages = b"".join(payload for opcode, payload in frames if opcode == TEXT)
+        if b"error" in messages:
+            raise ServerError(f"a client that came back got {messages[:100]!r}")
+        self.is_back = messages.endswith(self._end)
         return False

@@ -27,7 +27,7 @@ from benchmarks.harness.servers import DATABASE, PASSWORD, TOKEN, USER, Node, as
 from benchmarks.harness.wire import Request, once, ring
 from benchmarks.single_node.fanout import PONG
 from benchmarks.single_node.processor import Turn, cost, delivery_cost, take_turns, until_idle
-from benchmarks.web_pages import json_dialect, reconnect
+from benchmarks.web_pages import json_dialect
 
 SECRET = "0123456789abcdef0123456789abcdef"
 CLIENTS = 20
@@ -67,8 +67,7 @@ Write = Callable[[int, int], tuple[str, dict[str, Any]]]
 
 
 def _page(node: Node, **login: str) -> socket.socket:
-    page = node.open_web()
-    json_dialect.call(page, reconnect.UPGRADE % b"/v1/ws", b"\r\n\r\n")
+    page = json_dialect.open_page(node)
     session = f"{random.getrandbits(64):x}"
     json_dialect.call(
         page, json_dialect.framed("login", database=DATABASE.decode(), session=session, **login)

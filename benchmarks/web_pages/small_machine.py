@@ -16,12 +16,14 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import psutil
 
 from benchmarks.harness.bench import Bench
+from benchmarks.harness.browser_caller import BrowserCaller
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.servers import (
     PASSWORD,
@@ -100,7 +102,7 @@ class _Server(ServedApplication):
 
     def responds(self) -> bool:
         """Return True once a visitor can log in, and the sign-in page is served."""
-        Caller(self.http_address, "app").close()
+        BrowserCaller(self.http_address, "app").close()
         urllib.request.urlopen(f"{self.http_url}/accounts/login/", timeout=PATIENCE).close()
         return True
 
@@ -146,10 +148,7 @@ def run_backup(bench: Bench) -> Iterator[Row]:
         _serving(bench, bench.tree, NUN_TOTAL_MEMORY=f"{machine.mebibytes}MiB") as server,
         contextlib.ExitStack() as stack,
     ):
-
-        def connect(source: str, /, **login: str) -> Caller:
-            return stack.enter_context(Caller(server.http_address, "app", source, **login))
-
+        connect = partial(_connect, stack, server)
         admin = connect(HONEST, user=USER, token=PASSWORD)
         clients = _fill(connect, admin, machine)
         folder = str(server.directory / "dbs/backup")
@@ -227,7 +226,7 @@ def _measure(bench: Bench, tree: Path) -> dict[str, Side]:
 def _left_by_visitor(server: _Server, count: int) -> float:
     def memory_after(visitors: int) -> int:
         for _ in range(visitors):
-            with Caller(server.http_address, "app") as visitor:
+            with BrowserCaller(server.http_address, "app") as visitor:
                 visitor.result("set", key="visit", value=1, once=1)
         return server.anonymous_memory()
 
@@ -286,10 +285,7 @@ def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
     :param floods_first: whether attackers first borrow the room that the data will need.
     """
     with contextlib.ExitStack() as stack:
-
-        def connect(source: str, /, **login: str) -> Caller:
-            return stack.enter_context(Caller(server.http_address, "app", source, **login))
-
+        connect = partial(_connect, stack, server)
         admin = connect(HONEST, user=USER, token=PASSWORD)
         admin.result("set", key="large", value="x" * 60_000)
         first_flood: list[Caller] = []
@@ -317,6 +313,12 @@ def _load(server: _Server, machine: Machine, floods_first: bool) -> None:
                 )
         for client in idle[:: len(idle) // 100]:
             client.result("get", key="cards/0000000")
+
+
+def _connect(stack: contextlib.ExitStack, server: _Server, source: str, /, **login: str) -> Caller:
+    """Log in a client that ``stack`` closes. An honest visitor acts as a browser."""
+    kind = Caller if login or source == HOSTILE else BrowserCaller
+    return stack.enter_context(kind(server.http_address, "app", source, **login))
 
 
 def _fill(connect: attacks.Connect, admin: Caller, machine: Machine) -> list[Caller]:

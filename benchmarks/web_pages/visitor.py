@@ -24,10 +24,10 @@ from urllib.parse import urlencode
 import psutil
 
 from benchmarks.harness.bench import Bench, alternate
+from benchmarks.harness.browser_caller import BrowserCaller
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.servers import PATIENCE, ServedApplication, ServerError
 from tests.support.browsers.domain import Mail, served
-from tests.support.inputs.attacks import Caller
 
 AT_ONCE = 30
 VISITORS = 150
@@ -71,7 +71,7 @@ class SignedInVisitor:
         self._cookies: dict[str, str] = {}
         self._grant: dict[str, str] = {}
         self._session = ""
-        self._socket: Caller
+        self._socket: BrowserCaller
 
     def sign_in(self) -> None:
         """Come as a guest, and sign in with a code."""
@@ -93,7 +93,7 @@ class SignedInVisitor:
             raise ServerError(f"{self._email} has got the token of another user")
 
     def connect(self) -> None:
-        self._socket = Caller(self._address, None, self._source)
+        self._socket = BrowserCaller(self._address, None, self._source)
         self._session = secrets.token_hex(16)
         self._log_in()
         query = {"pattern": f"notes/{self._grant['user']}/*", "reverse": True, "limit": 20}

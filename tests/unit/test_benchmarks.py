@@ -37,6 +37,8 @@ from benchmarks.harness.report import cells, goal, number, row_as_data, shares, 
 from benchmarks.harness.section import Section
 from benchmarks.harness.servers import Node, ServerError
 from benchmarks.harness.wire import (
+    PING,
+    TEXT,
     NunTcp,
     NunWebSocket,
     Redis,
@@ -49,8 +51,12 @@ from benchmarks.harness.wire import (
     resp,
     ring,
     sets_in_order,
+    split_frames,
     value_of,
+    words,
 )
+from benchmarks.web_pages import json_dialect
+from nuntwist.protocol.compression import deflated_frame
 
 KEY, VALUE = key_of(12345), value_of(7)
 
@@ -512,6 +518,30 @@ class TestCounted:
             server.join()
         assert len(moments) == sum(writes) > 0
         assert all(sent <= min(reply, event) for sent, reply, event in moments)
+
+
+class TestPages:
+    LONG = words(5_000, random.Random(1)).encode()
+    FLOW_PING = b"\x89\x10%016d" % 7
+
+    def test_frames_are_inflated_wherever_the_data_is_cut(self) -> None:
+        data = deflated_frame(self.LONG) + self.FLOW_PING + deflated_frame(b"{}")
+        assert len(data) < len(self.LONG)
+        for cut in range(len(data)):
+            first, rest = split_frames(data[:cut])
+            second, rest = split_frames(rest + data[cut:])
+            assert first + second == [(TEXT, self.LONG), (PING, self.FLOW_PING[2:]), (TEXT, b"{}")]
+            assert not rest
+
+    @pytest.mark.parametrize("confirms", [False, True])
+    def test_a_page_responds_to_pings_only_if_it_confirms(self, confirms: bool) -> None:
+        page, node = socket.socketpair()
+        with page, node:
+            node.sendall(self.FLOW_PING + deflated_frame(self.LONG))
+            assert json_dialect.receive(page, confirms=confirms) == [self.LONG]
+            page.close()
+            pong = b"\x8a\x90\0\0\0\0" + self.FLOW_PING[2:]
+            assert node.recv(100) == (pong if confirms else b"")
 
 
 class TestProbe:

@@ -34,7 +34,7 @@ Outcomes: TypeAlias = Counter[str]
 
 _HANDSHAKE = (
     b"GET /v1/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
+    b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n"
 )
 _RESPONSE = re.compile(rb'\{"jsonrpc":"2.0","id":[^,]*,"(result|error)"')
 
@@ -67,6 +67,9 @@ class Caller:
     :raise OSError: if the node refuses the connection or the login.
     """
 
+    HEADERS: Sequence[str] = ()
+    """Further headers of the handshake."""
+
     def __init__(
         self, address: tuple[str, int], database: str | None, source: str = HONEST, **login: str
     ) -> None:
@@ -75,8 +78,9 @@ class Caller:
         self.user = self.token = ""
         self.responses: deque[bytes] = deque()
         self._input = b""
+        headers = "".join(f"{header}\r\n" for header in self.HEADERS)
         try:
-            self.socket.sendall(_HANDSHAKE)
+            self.socket.sendall(_HANDSHAKE + headers.encode() + b"\r\n")
             while b"\r\n\r\n" not in self._input:
                 self._input += self._receive()
             head, self._input = self._input.split(b"\r\n\r\n", 1)
@@ -109,13 +113,16 @@ class Caller:
             raise ConnectionError("the node has closed the connection")
         return data
 
+    def _split(self, data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
+        return frames_in(data)
+
     def read(self) -> None:
         """Read once from the socket, respond to pings, and queue complete responses in
         ``responses``.
 
         :raise OSError: if the connection is closed or the read times out.
         """
-        frames, self._input = frames_in(self._input + self._receive())
+        frames, self._input = self._split(self._input + self._receive())
         for opcode, payload in frames:
             if opcode == PING:
                 self.socket.sendall(frame(payload, PONG))
