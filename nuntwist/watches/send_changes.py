@@ -93,11 +93,13 @@ class _Message(NamedTuple):
 
     :ivar text: the encoded message; empty if the sessions are not missing any change.
     :ivar sequence: the latest sequence number when the message was built.
+    :ivar cost: the seconds that it took to build.
     """
 
     text: bytes
     sequence: int
     sessions: list[Session]
+    cost: float
 
 
 _Missing: TypeAlias = tuple[tuple[Topic, int], ...]
@@ -366,6 +368,7 @@ class ChangeSender:
         is_only_source = self._tracker.scheduled == 1
         alike = dict[object, _Message]()
         floor = topic.floor
+        deadline = began + scheduler.turn_seconds
         for session in sessions:
             known = session.watches.known
             if known >= sequence or session not in watching:
@@ -387,13 +390,17 @@ class ChangeSender:
             if message is None:
                 self.catch_up.fall_behind(session, topic if isinstance(topic, KeyTopic) else None)
             else:
+                if not message.sessions:
+                    # The step forgets its messages at its end. If building one could end it, a long
+                    # message would be built again for each session.
+                    deadline += message.cost
                 message.sessions.append(session)
                 if signature is not None:
                     alike[signature] = message
                 # Building the message may have refreshed the live query, and so changed the
                 # sequence number at which its undelivered changes begin.
                 floor = topic.floor
-            if scheduler.seconds() > began + scheduler.turn_seconds:
+            if scheduler.seconds() > deadline:
                 visited = sessions.index(session) + 1
                 break
         for message in filter(None, messages.values()):
@@ -402,7 +409,7 @@ class ChangeSender:
 
     def _send(self, message: _Message) -> None:
         journal = self._journal
-        text, sequence, sessions = message
+        text, sequence, sessions, _ = message
         for session in sessions:
             session.watches.advance(sequence)
         if text and journal.visible == journal.index:
@@ -467,6 +474,7 @@ class ChangeSender:
         self._private_until = max(self._private_until, now) + seconds / PRIVATE_FRACTION
 
     def _compose(self, session: Session, missing: _Missing) -> _Message | None:
+        began = self._scheduler.seconds()
         changed: dict[bytes, LogEntry] = {}
         windows: list[bytes] = []
         size = 0
@@ -494,4 +502,4 @@ class ChangeSender:
         if changed or windows:
             entries = map(encode_entry, changed.values())
             text = self.notifications.changes(session.watches.read_scope, entries, windows)
-        return _Message(text, self._tracker.sequence, [])
+        return _Message(text, self._tracker.sequence, [], self._scheduler.seconds() - began)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,6 +18,7 @@ from nuntwist.sessions.cpu_usage import level_above_now
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import catch_up, send_changes
+from nuntwist.watches.notifications import Notifications
 from tests.support.memory_nodes.busy_node import MS, BusyClock, Caller, call, run, send, visitor_at
 from tests.support.memory_nodes.rules import BOARDS, Site
 from tests.support.models.queries import Windows, expected
@@ -75,6 +77,21 @@ def test_only_a_large_audience_may_use_the_idle_time_of_a_node(
     hall.site.set({"cards/1": 1, "cards/2": 2})
     hall.clock.advance(3 * MS)
     assert all(len(page.changes()) == changes for page in crowd)
+
+
+def test_a_message_that_outlasts_a_step_is_not_built_again_for_each_watcher(
+    hall: Hall, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    crowd = [hall.page(patterns=["cards/*"]) for _ in range(100)]
+    for number, page in enumerate(crowd[:2]):
+        call(page, "watch", patterns=[f"own/{number}"])
+    builds = Mock(return_value=10 * MS)
+    hall.clock.charge(monkeypatch, Notifications, "changes", builds)
+    operations = [{"key": key, "value": 1} for key in ("cards/1", "own/0", "own/1")]
+    call(hall.site.back_end, "transaction", operations=operations)
+    hall.clock.advance(2.0)
+    assert all(page.changes() for page in crowd)
+    assert builds.call_count == 3
 
 
 def test_a_pause_does_not_end_early_while_its_messages_wait_for_a_commit(hall: Hall) -> None:
