@@ -257,6 +257,7 @@ class Limits:
     :ivar all_forward_bytes: like ``forward_bytes``, for all sessions together.
     :ivar queued_writes: bytes of writes that wait for an engine, above which more are refused.
     :ivar resume_cache: bytes of the recent changes that are cached for clients that reconnect.
+    :ivar chunk_cache: bytes of the encoded states that are cached for watchers that catch up.
     :ivar rate_buckets: token buckets in each table of rate limits.
     :ivar overload_advice: what the warnings about overload tell the operator to do.
     """
@@ -300,5 +301,6 @@ class Limits:
     all_forward_bytes: int = 64 << 20
     queued_writes: int = 64 << 20
     resume_cache: int = 32 << 20
+    chunk_cache: int = 32 << 20
     rate_buckets: int = 200_000
     overload_advice: str = ADD_WORKERS

@@ -112,6 +112,8 @@ class Counters:
     deliveries: int = _event("deliveries", "Messages to watchers, counted once for each session.")
     messages_dropped: int = _event("messages_dropped", "Messages not sent to a slow reader.")
     congestion_waits: int = _event("congestion_waits", "Times that changes waited for a slow line.")
+    chunk_cache_hits: int = _event("chunk_cache_hits", "Chunks of a catch-up that were cached.")
+    chunk_cache_misses: int = _event("chunk_cache_misses", "Chunks that had to be encoded.")
     heavy_pauses: int = _event("heavy_pauses", "Pauses of visitors that use a lot of CPU time.")
     slow_steps: int = _event("slow_steps", "Times that the reactor was blocked for over 250 ms.")
     process_pauses: int = _event("process_pauses", "Pauses of the whole process of over 250 ms.")

@@ -218,6 +218,11 @@ class StoredDatabase:
         """The entry or tombstone of a key; None if there is none."""
         return self.shards[hash(key) & MASK].get(key)
 
+    def find_all(self, keys: Sequence[bytes]) -> list[LogEntry | None]:
+        """The result of :meth:`find` for each key, without the cost of a call for each."""
+        shards = self.shards
+        return [shards[hash(key) & MASK].get(key) for key in keys]
+
     def is_overdue(self, key: bytes, now: float) -> bool:
         """Whether a key has expired but the primary has not removed it yet.
 

@@ -216,7 +216,7 @@ class Watches:
         database = selected(session)
         scope = session.watches.read_scope
         journal = self.journal
-        patterns = Patterns(wanted, scope)
+        patterns = Patterns(wanted, scope, self.changes.chunks)
         until = journal.index
         since = self.history.find(scope, position)
         bans = None if since is None else ban_keys(session)

@@ -115,6 +115,7 @@ def node_limits(config: NodeConfig, budget: MemoryBudget) -> Limits:
         all_forward_bytes=budget.queue,
         queued_writes=budget.queue,
         resume_cache=budget.resume_cache,
+        chunk_cache=budget.chunk_cache,
         rate_buckets=budget.rate_buckets,
         presence_grace=config.presence_grace,
         replay=config.max_oplog_bytes // 4,

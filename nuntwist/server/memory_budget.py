@@ -41,7 +41,7 @@ ACCOUNTS_MEMORY: Final = 56 * MIB
 ACCOUNTS_BURST: Final = 14 * MIB
 """What a burst of sign-ins adds to that, on SQLite or PostgreSQL. It comes out of the eighth that
 is kept, so that it lowers no limit."""
-BURST_FITS_FROM: Final = 100 * MIB
+BURST_FITS_FROM: Final = 110 * MIB
 """The free memory from which a burst is counted. With less, it fits only if a pool is not full."""
 CADDY_MEMORY: Final = 20 * MIB
 """The memory of Caddy without clients."""
@@ -65,6 +65,11 @@ CONNECTION_MEMORY: Final = 12 * KIB
 MIN_BUCKETS: Final = 5_000
 BUCKET_MEMORY: Final = 400
 """The bytes for each unit of ``Limits.rate_buckets``, over the tables that writes fill."""
+CHUNK_CACHE_OF_TOTAL: Final = 64
+CHUNK_CACHE_OF_FREE: Final = 36
+"""The cache of chunks gets at most these fractions of the total and of the free memory. It shrinks
+less than the pools do, because it helps only if it holds all that an audience loads. It comes out
+of the eighth that is kept, so that it lowers no limit."""
 TIGHT_BELOW: Final = GIB
 """The free memory below which a node gives up some speed of uploads and logins to save memory."""
 SOCKET_UNSENT: Final = 16 * KIB
@@ -89,6 +94,7 @@ class MemoryBudget:
     :ivar buffers: the unfinished input of all connections, and separately their unread responses.
     :ivar queue: the writes that wait for the disk, the primary or an engine.
     :ivar resume_cache: the recent changes that are cached for clients that reconnect.
+    :ivar chunk_cache: the encoded states that are cached for watchers that catch up.
     :ivar rate_buckets: the number of token buckets in each table of rate limits.
     :ivar other_programs: what Caddy and the accounts server may need of the free memory; negative
         if they leave some of their own room unused.
@@ -103,6 +109,7 @@ class MemoryBudget:
     buffers: int
     queue: int
     resume_cache: int
+    chunk_cache: int
     rate_buckets: int
     other_programs: int
 
@@ -127,7 +134,7 @@ class MemoryBudget:
     def excess(self) -> int:
         """How much memory would be lacking if all pools were full at once; 0 if they fit."""
         clients = self.connections * CONNECTION_MEMORY + 2 * self.sessions + 2 * self.buffers
-        caches = self.resume_cache + self.rate_buckets * BUCKET_MEMORY
+        caches = self.resume_cache + self.chunk_cache + self.rate_buckets * BUCKET_MEMORY
         needed = self.data + self.indexes + clients + self.queue + caches + self.other_programs
         return max(0, needed - MINIMUM_POOLS - self.free)
 
@@ -195,6 +202,7 @@ def memory_budget(
         scaled(_FULL.output_total // 4),
         8 * config.max_line,
     )
+    chunk_cache = min(total // CHUNK_CACHE_OF_TOTAL, usable // CHUNK_CACHE_OF_FREE)
     other_programs = ACCOUNTS_BURST if has_accounts and free >= BURST_FITS_FROM else 0
     if caddy_room:
         other_programs += CADDY_MEMORY + connections * CADDY_CONNECTION_MEMORY - caddy_room
@@ -209,6 +217,7 @@ def memory_budget(
         buffers=max(sessions // 2, config.max_body + MIB),
         queue=max(scaled(_FULL.queued_writes), config.max_body),
         resume_cache=scaled(_FULL.resume_cache),
+        chunk_cache=min(_FULL.chunk_cache, chunk_cache),
         rate_buckets=max(scaled(_FULL.rate_buckets), MIN_BUCKETS),
         other_programs=other_programs,
     )

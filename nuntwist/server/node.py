@@ -231,6 +231,7 @@ class Node:
             self.snapshots,
             self.indexes,
             self.files,
+            self._chunks,
         ]
 
     def add_parts(self, *parts: NodePart) -> None:
@@ -240,6 +241,7 @@ class Node:
 
     def _add_links(self, dial: dialer.Dial) -> None:
         """Build the parts that sync writes with linked sites."""
+        self._chunks = self.pipeline.changes.chunks
         self._history = ChangeHistory(self.journal, self.counters, self.limits.resume_cache)
         sites = Sites(self.state, self.journal, self.secrets.random_bytes)
         parts = LinkParts(

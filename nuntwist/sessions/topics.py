@@ -17,10 +17,10 @@ followers, which are the sessions of a topic, or the topics of a group.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, Protocol, TypeAlias
 
-from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.log_entry import EXPIRED, KEY, VERSION, LogEntry
 from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.prefixes import adjust_count
 from nuntwist.database.queries.window import Difference, Window
@@ -172,11 +172,13 @@ class KeyTopic(Topic):
     :ivar changes: the sequence number and the log entry of each key's latest change, oldest first.
     """
 
-    __slots__ = ("changes",)
+    __slots__ = ("_listed", "changes")
 
     def __init__(self, sessions: Sessions) -> None:
         super().__init__(sessions)
         self.changes: dict[bytes, tuple[int, LogEntry]] = {}
+        # The last result of ``keys_since``, after the sequence numbers that it lies between.
+        self._listed: tuple[tuple[int, int], dict[bytes, bool]] | None = None
 
     def since(self, known: int) -> Iterator[LogEntry]:
         """Yield the changes after a sequence number, the latest first."""
@@ -185,8 +187,18 @@ class KeyTopic(Topic):
                 return
             yield entry
 
+    def keys_since(self, known: int) -> Mapping[bytes, bool]:
+        """Return the keys that have changed after a sequence number, oldest first, each with
+        whether it has expired. Sessions that fall behind together share the result."""
+        span = max(known, self.floor), self.last
+        if self._listed is None or self._listed[0] != span:
+            entries = reversed(list(self.since(known)))
+            self._listed = span, {entry[KEY]: entry[VERSION] == EXPIRED for entry in entries}
+        return self._listed[1]
+
     def passed(self, sequence: int) -> None:
         super().passed(sequence)
+        self._listed = None
         if self.last <= sequence:
             self.changes.clear()
         else:

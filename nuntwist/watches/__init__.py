@@ -17,8 +17,9 @@ In reading order:
 
 - ``send_changes``   runs the passes
 - ``catch_up``       brings sessions that are behind up to date
+- ``chunk_cache``    lets their catch-ups share encoded chunks of keys
 - ``query_reruns``   runs query functions again when their results are stale
-- ``notifications``  encodes the messages of both, and delivers published messages
+- ``notifications``  encodes the messages, and delivers published messages
 - ``resume``         positions, and the keys that have changed since one
 - ``index_cache``    builds, shares and evicts the indexes that queries need
 """

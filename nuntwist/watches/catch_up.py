@@ -2,10 +2,10 @@
 
 A session is behind right after it has begun to watch, while it reads slowly, and when its message
 would be too costly to build in a pass (:mod:`nuntwist.watches.send_changes`). Then only the names
-of its changed keys are collected. Their current values are sent in chunks of ``CHUNK`` bytes, each
-when the client has read the previous one, so it never gets an older value after a newer one. The
-changes of its live queries (windows) follow the values. Only the last chunk has a position, so the
-client never applies part of a transaction.
+of its changed keys are collected. Their current values are sent in chunks, which sessions share
+(:mod:`nuntwist.watches.chunk_cache`). Each step waits until the client has read the previous one,
+so it never gets an older value after a newer one. The changes of its live queries (windows) follow
+the values. Only the last message has a position, so the client never applies part of a transaction.
 
 A catch-up of a congested connection (:mod:`nuntwist.sessions.flow_control`) waits for pongs before
 its first chunk. It never waits for one afterwards, nor while a response depends on it, because the
@@ -18,18 +18,17 @@ is charged to that session and does not delay others.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from typing import Final
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from nuntwist.base.log_entry import EXPIRED, KEY, REMOVE, VERSION
 from nuntwist.base.metrics import Counters
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.json_values import encode_entry
 from nuntwist.database.queries.window import UNKNOWN
 from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.sessions.delivery import Delivery
@@ -37,12 +36,18 @@ from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions, watchers_of
 from nuntwist.sessions.topics import KeyTopic
 from nuntwist.sessions.watch_set import ReadScope
+from nuntwist.watches.chunk_cache import ChunkCache, KeyQueue, encode_change, encode_to_cut
 from nuntwist.watches.notifications import Notifications
 from nuntwist.watches.query_reruns import Reruns
 from nuntwist.watches.resume import STEP_KEYS, Keys
 
 CHUNK: Final = 32 << 10
-"""The size of a chunk of changes in bytes; a single longer value makes a longer chunk."""
+"""The bytes of changes of live queries after which a message ends."""
+STEP_BYTES: Final = 24 << 10
+"""A step sends chunks until it has handled this many bytes: the encoded size of each chunk that it
+builds, and the compressed size of each cached one."""
+SHORT_REST: Final = 1 << 10
+"""If the last changes have fewer bytes, they are sent with the position, and not as a chunk."""
 LAST_KEYS: Final = 2_500
 LAST_BYTES: Final = 4 << 20
 """The maximum number of keys (``LAST_KEYS``) and bytes (``LAST_BYTES``) in a backlog that is sent
@@ -85,7 +90,7 @@ class _Behind:
     :ivar source_ready: fires when the source may be read.
     :ivar done: fires when the response to that ``watch`` can be sent.
     :ivar size: the bytes that are charged to the session's watch memory.
-    :ivar backlog: how many keys and live queries waited before the last chunk; None at first.
+    :ivar backlog: how many keys and live queries waited before the last step; None at first.
     :ivar is_slow: whether the client has read too slowly since the session fell behind.
     :ivar may_wait: whether the catch-up may still wait for pongs.
     :ivar awaited: the bytes of output when it began to wait for pongs; None if it has not.
@@ -124,9 +129,9 @@ class _Behind:
         )
         return is_same and not session.status.revoked
 
-    def entry(self, key: bytes) -> bytes:
-        version = EXPIRED if self.keys[key] else -1
-        return encode_entry(self.database.find(key) or (None, version, 0, 0, REMOVE, 0, key))
+
+def _memory_of(keys: Collection[bytes]) -> int:
+    return _EACH * len(keys) + sum(map(len, keys))
 
 
 @dataclass(eq=False)
@@ -142,6 +147,7 @@ class CatchUp:
     _subscriptions: Subscriptions
     _counters: Counters
     _reruns: Reruns
+    _chunks: ChunkCache
     sessions: dict[Session, _Behind] = field(default_factory=dict)
 
     def send(
@@ -245,8 +251,7 @@ class CatchUp:
         for key in matched:
             watchers = watchers_of(behind.database, key)
             if not any(session in by_scope.get(behind.scope, ()) for by_scope in watchers):
-                del behind.keys[key]
-                self._release(session, behind, _EACH + len(key))
+                self._remove(session, behind, [key])
 
     def must_wait(self, session: Session, written: list[bytes], may_work: bool) -> bool:
         """Whether the response to a write must wait until its session has caught up. A slow reader
@@ -273,7 +278,8 @@ class CatchUp:
         """Send a slow reader the keys that it has written, without a position."""
         if behind.own_bytes >= MAX_OWN_BYTES and session.output.congested:
             return
-        entries = [behind.entry(key) for key in written if key in behind.keys]
+        queued = [key for key in written if key in behind.keys]
+        entries = [encode_change(behind.database, key, behind.keys[key]) for key in queued]
         behind.own_bytes += sum(map(len, entries))
         # Even an empty message tells the client that its watches lack the write, so that a page
         # does not remove its own new row until the live query has it.
@@ -309,19 +315,26 @@ class CatchUp:
 
     def _collect_keys(self, session: Session, behind: _Behind, topics: list[KeyTopic]) -> None:
         for topic in topics:
-            entries = reversed(list(topic.since(session.watches.known)))
-            self._add(session, behind, {entry[KEY]: entry[VERSION] == EXPIRED for entry in entries})
+            self._add(session, behind, topic.keys_since(session.watches.known))
         if len(behind.keys) > MAX_WAITING_KEYS:
             self._stop_waiting(session, behind)
         if len(behind.keys) > MAX_KEYS:
             reason = "changed keys wait for it; the client reads too slowly for the keys it watches"
             self._close(session, f"over {MAX_KEYS} {reason}")
 
-    def _add(self, session: Session, behind: _Behind, keys: dict[bytes, bool]) -> None:
-        size = sum(_EACH + len(key) for key in keys if key not in behind.keys)
+    def _add(self, session: Session, behind: _Behind, keys: KeyQueue) -> None:
+        size = _memory_of(list(filterfalse(behind.keys.__contains__, keys)))
         behind.keys.update(keys)
         behind.size += size
         self._subscriptions.charge(session, size)
+
+    def _remove(self, session: Session, behind: _Behind, keys: list[bytes]) -> None:
+        queue = behind.keys
+        for key in keys:
+            del queue[key]
+        # The keys of an initial state are not charged, because only a few are queued at a time.
+        if behind.size:
+            self._release(session, behind, min(behind.size, _memory_of(keys)))
 
     def _collect_windows(self, session: Session, behind: _Behind) -> bool:
         """Refresh the live queries of a session and queue their changes, until a time or size limit
@@ -432,7 +445,7 @@ class CatchUp:
                 self._delivery.wake(session)
 
     def _step(self, session: Session, behind: _Behind) -> bool:
-        """Send a chunk. If the backlog has not shrunk since the previous chunk, send all of it,
+        """Send a few chunks. If the backlog has not shrunk since the previous step, send all of it,
         because the session would otherwise never catch up.
 
         :return: whether the session is no longer behind.
@@ -462,38 +475,29 @@ class CatchUp:
             if len(steps) < 2:
                 is_current = self._collect_windows(session, behind)
                 behind.source = None
-        while not (is_last := self._send_chunk(session, behind, is_current)):
+        while not (is_last := self._send_some(session, behind, is_current)):
             if not (sends_all and (behind.keys or behind.windows)):
                 break
         if is_last:
             self._end(session, behind, True)
         return is_last
 
-    def _send_chunk(self, session: Session, behind: _Behind, is_current: bool) -> bool:
-        """Send the next chunk; return whether it was the last one.
+    def _send_some(self, session: Session, behind: _Behind, is_current: bool) -> bool:
+        """Send the next changes; return whether they were the last ones.
 
         :param is_current: whether all changes that the session is missing have been collected.
         """
-        entries: list[bytes] = []
+        entries = self._send_chunks(session, behind)
         windows: list[bytes] = []
         size = 0
-        freed = 0
-        for key in behind.keys:
-            entry = behind.entry(key)
-            size += len(entry) + 1
-            if entries and size > CHUNK:
-                break
-            entries.append(entry)
-        for key in list(islice(behind.keys, len(entries))):
-            del behind.keys[key]
-            freed += _EACH + len(key)
-        while behind.windows and not behind.keys and (size <= CHUNK or not windows):
+        while behind.windows and not behind.keys and size <= CHUNK:
             windows.append(behind.windows.popleft())
             size += len(windows[-1])
-        self._release(session, behind, min(behind.size, freed + sum(map(len, windows))))
+        if windows:
+            self._release(session, behind, min(behind.size, size))
         is_last = is_current and not behind.keys and not behind.windows
         # For a new watch, the position is sent in the response to the ``watch`` request, not in the
-        # last chunk.
+        # last message.
         has_position = (
             is_last and behind.done is None and (behind.has_sent or bool(entries or windows))
         )
@@ -502,6 +506,33 @@ class CatchUp:
             text = self._notifications.changes(behind.scope, entries, windows, has_position)
             self._notifications.write((session,), text)
         return is_last
+
+    def _send_chunks(self, session: Session, behind: _Behind) -> list[bytes]:
+        """Send the chunks at the front of the queue, up to ``STEP_BYTES``.
+
+        :return: the encoded changes of a short rest of the queue, which the caller must send.
+        """
+        database = behind.database
+        scope = behind.scope
+        queue = behind.keys
+        room = STEP_BYTES
+        while queue and room > 0:
+            chunk = self._chunks.find(database, scope, queue)
+            if chunk is not None:
+                room -= len(chunk.message)
+            else:
+                changes = encode_to_cut(database, queue)
+                size = sum(map(len, changes))
+                if size < SHORT_REST and len(changes) == len(queue):
+                    self._remove(session, behind, list(queue))
+                    return changes
+                message = self._notifications.changes(scope, changes, (), has_position=False)
+                chunk = self._chunks.add(database, scope, queue, len(changes), message)
+                room -= size
+            self._remove(session, behind, chunk.keys)
+            behind.has_sent = True
+            self._notifications.write((session,), chunk.message)
+        return []
 
     def _release(self, session: Session, behind: _Behind, size: int) -> None:
         behind.size -= size

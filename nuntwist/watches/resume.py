@@ -40,6 +40,7 @@ from nuntwist.database.database import CONNECTIONS_KEY, StoredDatabase
 from nuntwist.database.ranges import Ranges, union
 from nuntwist.errors import CorruptData
 from nuntwist.sessions.watch_set import ReadScope
+from nuntwist.watches.chunk_cache import ChunkCache
 
 MAX_READ: Final = 100_000
 """The maximum number of log entries that a client may have missed and still resume its watch.
@@ -89,28 +90,33 @@ class Wanted(Protocol):
 class Patterns:
     """The keys and patterns of a watch, and the read permissions that filter their matches.
 
+    :param cache: shares the check of the permissions with other sessions.
     :ivar exact: the exact keys.
     :ivar prefixes: the patterns without their ``*``.
     """
 
-    def __init__(self, patterns: Sequence[bytes], scope: ReadScope) -> None:
+    def __init__(self, patterns: Sequence[bytes], scope: ReadScope, cache: ChunkCache) -> None:
         self.exact = dict.fromkeys(pattern for pattern in patterns if not pattern.endswith(b"*"))
         self.prefixes = tuple(pattern[:-1] for pattern in patterns if pattern.endswith(b"*"))
         self._special = tuple(prefix for prefix in self.prefixes if prefix.startswith(b"$"))
         self._secure = tuple(prefix for prefix in self._special if prefix.startswith(b"$$"))
         self._scope = scope
+        self._cache = cache
 
     def choose(self, keys: Sequence[bytes]) -> list[bytes]:
         """The keys that match and may be read."""
+        named = [key for key in keys if key in self.exact and self._scope.shows(key, True)]
+        return named + self._choose_by_prefix(keys)
+
+    def _choose_by_prefix(self, keys: Sequence[bytes]) -> list[bytes]:
         exact = self.exact
         prefixes = self.prefixes
-        shows = self._scope.shows
-        return [
+        matching = [
             key
             for key in keys
-            if (key in exact or (key.startswith(prefixes) and self._reaches(key)))
-            and shows(key, key in exact)
+            if key not in exact and key.startswith(prefixes) and self._reaches(key)
         ]
+        return self._cache.shown(self._scope, matching)
 
     def _reaches(self, key: bytes) -> bool:
         """Whether a key that matches a pattern may be reported. A key that begins with ``$`` or
@@ -132,7 +138,7 @@ class Patterns:
             yield from (() for _ in database.key_index.build())
             size = max(1, STEP_KEYS // (1 + len(self.prefixes) // 50))
             for keys in database.key_index.slices(self.ranges(), size):
-                yield named + self.choose([key for key in keys if key not in self.exact])
+                yield named + self._choose_by_prefix(keys)
                 named = []
         if named:
             yield named

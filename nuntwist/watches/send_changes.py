@@ -47,6 +47,7 @@ from nuntwist.sessions.topics import (
     WindowTopic,
 )
 from nuntwist.watches.catch_up import CatchUp
+from nuntwist.watches.chunk_cache import ChunkCache
 from nuntwist.watches.notifications import Notifications
 from nuntwist.watches.query_reruns import Reruns
 
@@ -156,8 +157,15 @@ class ChangeSender:
         self.notifications = Notifications(journal, scheduler, delivery, subscriptions, counters)
         self._pauses = Pauses(scheduler, journal)
         self.reruns = Reruns(journal, scheduler, subscriptions, self._pauses)
+        self.chunks = ChunkCache(limits.chunk_cache, scheduler.clock, counters)
         self.catch_up = CatchUp(
-            self.notifications, scheduler, delivery, subscriptions, counters, self.reruns
+            self.notifications,
+            scheduler,
+            delivery,
+            subscriptions,
+            counters,
+            self.reruns,
+            self.chunks,
         )
         self._long_passes: deque[_Pass] = deque()
         # A leaky bucket limits the work that is done for individual sessions. This is the time at

@@ -301,7 +301,7 @@ def test_a_window_of_large_values_is_split_into_several_messages(node: MemoryNod
         writer.call("set", key=f"q/{number}", value={"votes": number, "text": "x" * 300_000})
     top = windows.watch(**TOP)
     assert [key for key, _ in windows.shown(top)] == ["q/3", "q/2", "q/1"]
-    assert ["windows" in message for message in windows.messages] == [False, False, True]
+    assert ["windows" in message for message in windows.messages] == [False, False, False, True]
     writer.call("remove", key="q/3")
     assert [key for key, _ in windows.shown(top)] == ["q/2", "q/1", "q/0"]
 

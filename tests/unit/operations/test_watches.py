@@ -144,9 +144,9 @@ def test_a_large_write_reaches_its_own_watch_before_the_response(node: MemoryNod
     page.send(
         json.dumps({"id": 7, "method": "set", "params": {"key": "k", "value": "x" * 300_000}})
     )
-    change, response = page.messages()
-    assert (change["params"]["changes"][0]["key"], response["id"]) == ("k", 7)
-    assert "position" in change["params"]
+    chunk, end, response = page.messages()
+    assert (chunk["params"]["changes"][0]["key"], response["id"]) == ("k", 7)
+    assert "position" in end["params"]
 
 
 def test_a_slow_reader_gets_its_written_key_and_the_response_first(

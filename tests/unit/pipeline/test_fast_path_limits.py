@@ -41,7 +41,7 @@ ENFORCED_ELSEWHERE = {
         "early_commit output_high_water overload_advice slice_commands turn_seconds"
     ),
     "All paths share the delivery of responses and changes.": (
-        "client_loan output_limit output_total resume_cache sends"
+        "chunk_cache client_loan output_limit output_total resume_cache sends"
     ),
     "It sets Journal.refusal, which turns off the writes of the fast paths.": "queued_writes",
     "Forwarded writes take the general path, also on the primary.": (

@@ -56,6 +56,13 @@ def test_only_a_small_machine_has_smaller_pools() -> None:
         assert getattr(node_limits(NodeConfig(), of_serve(512)), pool) < full_size / 4
 
 
+def test_a_machine_of_512_mib_caches_the_chunks_of_an_audience() -> None:
+    bare_node = memory_budget(NodeConfig(total_memory=512 * MIB))
+    for budget in (bare_node, of_serve(512)):
+        assert node_limits(NodeConfig(), budget).chunk_cache == 8 * MIB
+    assert of_serve(64 << 10).chunk_cache == Limits().chunk_cache
+
+
 def test_explicit_settings_win_with_a_warning_if_they_do_not_fit() -> None:
     budget = of_serve(512, max_memory=GIB, max_connections=20_000)
     assert (budget.data, budget.connections, budget.sessions) == (GIB, 20_000, 256 * MIB)
@@ -84,8 +91,8 @@ def test_an_upgrade_lowers_no_limit_for_data() -> None:
 
 
 def test_explicit_limits_must_leave_room_for_a_burst_of_sign_ins() -> None:
-    assert of_serve(512, max_memory=140 * MIB).excess == 0
-    assert of_serve(512, max_memory=150 * MIB).excess > 0
+    assert of_serve(512, max_memory=132 * MIB).excess == 0
+    assert of_serve(512, max_memory=142 * MIB).excess > 0
 
 
 def test_caddy_has_room_for_every_connection() -> None:

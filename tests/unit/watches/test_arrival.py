@@ -10,7 +10,7 @@ import pytest
 from nuntwist.database.json_values import encode_entry
 from nuntwist.database.queries import window
 from nuntwist.protocol.jsonrpc import queries
-from nuntwist.watches import catch_up
+from nuntwist.watches import catch_up, chunk_cache
 from tests.support.memory_nodes.busy_node import send, visitor_at
 from tests.support.memory_nodes.rules import Site
 
@@ -45,7 +45,7 @@ def test_the_first_state_is_encoded_once_for_each_change(monkeypatch: pytest.Mon
     site = Site(RULES)
     arrive(site, TOP)
     encode = Mock(wraps=encode_entry)
-    for module in (window, catch_up):
+    for module in (window, chunk_cache):
         monkeypatch.setattr(module, "encode_entry", encode)
     for text in ("old", "new"):
         site.set({"cards/1": {"votes": 1, "text": text}})
