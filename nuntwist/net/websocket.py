@@ -61,6 +61,8 @@ ORIGIN_HEADERS: Final = (b"origin", b"sec-websocket-origin")
 EXTENSIONS: Final = b"sec-websocket-extensions"
 UNREAD_HEADERS: Final = (*ORIGIN_HEADERS, EXTENSIONS)
 """The headers that are hidden from Autobahn, because it rejects values that some clients send."""
+BROWSER_AGENT: Final = "Mozilla/"
+"""The start of every browser's ``User-Agent``. ``Origin`` would not tell, as libraries send it."""
 NORMAL: Final = 1000
 GOING_AWAY: Final = 1001
 UNSUPPORTED_DATA: Final = 1003
@@ -267,16 +269,16 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
         self._open_session(self.factory.pipeline, FRAMES, peer, may_be_admin=may_be_admin)
         if self._is_json:
             self._speak_json(deflated_frame if self._may_deflate else frame)
-            self._add_flow_control()
+            self._allow_flow_control()
         self._drop_handshake()
         if awaits_admin(self.transport):
             self._must_name_user = True
             self._policy.admin_logins.start(self)
 
-    def _add_flow_control(self) -> None:
+    def _allow_flow_control(self) -> None:
         assert self.session is not None
-        flow = FlowControl(self._policy.seconds, next(self.factory.staggers))
-        self.session.output.use_flow_control(flow)
+        is_browser = self.http_headers.get("user-agent", "").startswith(BROWSER_AGENT)
+        self.session.allow_flow_control(self.factory.new_flow_control, is_browser=is_browser)
 
     def _drop_handshake(self) -> None:
         """Free the upgrade request, which Autobahn would keep in several parsed forms."""
@@ -672,7 +674,6 @@ class WebSocketFactory(WebSocketServerFactory):
     :param compression: whether to accept offers of ``permessage-deflate``.
     :param reports_progress: whether the sender of a slow message gets the event ``receiving``.
     :ivar clients: the connections that are past their handshake.
-    :ivar staggers: yields the stagger of the pings of each new connection.
     :ivar is_stopping: whether the node is stopping, so that handshakes are refused.
     """
 
@@ -698,10 +699,14 @@ class WebSocketFactory(WebSocketServerFactory):
         self.compression = compression
         self.reports_progress = reports_progress
         self.is_stopping = False
-        self.staggers = count(step=STAGGER_STEP)
+        self._staggers = count(step=STAGGER_STEP)
         # Use a dict as an ordered set, so that simulations close connections in a fixed order.
         self.clients: dict[WebSocketProtocol, None] = {}
         self.protocol = _configured_protocol(pipeline.limits.line)
+
+    def new_flow_control(self) -> FlowControl:
+        """Create the flow control of a connection that begins to watch."""
+        return FlowControl(self.policy.seconds, next(self._staggers))
 
     def finish_all(self) -> Deferred[None]:
         """Finish the received commands of every connection, then close it with a close frame.

@@ -140,7 +140,7 @@ class Output:
     :ivar streaming: whether a long response is being sent, so that nothing else may be written.
     :ivar discarded: whether the session has disconnected or exceeded a limit of output.
     :ivar unsent: the bytes that are ready, held or parked, or were given to a paused transport.
-    :ivar flow: the flow control of a WebSocket of the JSON dialect; otherwise None.
+    :ivar flow: the flow control of a visitor or a browser that watches; otherwise None.
     :ivar until_ping: the bytes that may be written before :meth:`ping` must be called.
     :ivar congested: a copy of ``flow.is_congested``, for the fast paths.
     :ivar room: how many more bytes of responses the session may produce before it must yield.
@@ -456,18 +456,12 @@ class Output:
 
     # -- flow control ------------------------------------------------------------------------
 
-    def use_flow_control(self, flow: FlowControl) -> None:
-        """Give the session the means of sending pings. It sends none before :meth:`begin_pings`."""
-        self.flow = flow
-
-    def begin_pings(self) -> bytes:
+    def begin_pings(self, flow: FlowControl) -> bytes:
         """Count the output from now on, because the session begins to watch.
 
-        :return: the first ping, which measures the line before the first load fills it; empty if
-            the session has no flow control, or has begun already.
+        :return: the first ping, which measures the line before the first load fills it.
         """
-        if self.flow is None or self.flow.interval:
-            return b""
+        self.flow = flow
         self.until_ping = 0
         return self.ping()
 

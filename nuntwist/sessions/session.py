@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from nuntwist.sessions.closing import ClosingStatus
+from nuntwist.sessions.flow_control import FlowControl
 from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.input import Input, InputTransport
 from nuntwist.sessions.output import Output
@@ -127,6 +128,8 @@ class Session:
         paths.
     :ivar slot: its socket's slot in the connection limit; None if the session has no socket of its
         own.
+    :ivar new_flow_control: creates its flow control; None if its transport has no pings.
+    :ivar is_browser: whether its client is a web browser.
     """
 
     connection: SessionTransport
@@ -143,6 +146,8 @@ class Session:
     linearizable: bool = False
     has_concern: bool = False
     slot: ConnectionSlot | None = None
+    new_flow_control: Callable[[], FlowControl] | None = None
+    is_browser: bool = False
 
     def __post_init__(self) -> None:
         self.input = Input(self.connection)
@@ -161,10 +166,22 @@ class Session:
         self.speaks_json = True
         self.watches.set_scope(ReadScope(notify))
 
+    def allow_flow_control(self, create: Callable[[], FlowControl], *, is_browser: bool) -> None:
+        """Record that the transport can send pings; :meth:`begin_flow_control` begins them."""
+        self.new_flow_control = create
+        self.is_browser = is_browser
+
     def begin_flow_control(self) -> None:
-        """Send the first ping of flow control, unless the session has none or it has begun."""
-        if ping := self.output.begin_pings():
-            self.write(ping)
+        """Send a visitor or a browser the first ping of flow control, unless it has had that.
+
+        A back end gets none. Its pongs would wait behind its large writes, and some libraries stop
+        reading, or disconnect, while they cannot send a pong.
+        """
+        output = self.output
+        if self.new_flow_control is None or output.flow is not None or output.discarded:
+            return
+        if self.is_browser or self.identity.principal.is_visitor:
+            self.write(output.begin_pings(self.new_flow_control()))
 
     def abort(self, reason: str) -> None:
         """Revoke the session and close its connection at once; unsent output is lost."""

@@ -126,7 +126,7 @@ class Notifications:
 
     def _drops(self, session: Session, is_visitor: bool) -> bool:
         """Whether a slow reader loses a message. Messages cannot be merged, so a congested visitor
-        still gets a burst, and a back end gets all until its transport is full."""
+        still gets a burst, and any other client gets all until its transport is full."""
         flow = session.output.flow
         if session.output.is_full or flow is None:
             return True

@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
+from nuntwist import testing
 from nuntwist.sessions.flow_control import MAX_PINGS, MIN_LIMIT, PING_BYTES, FlowControl
 from nuntwist.sessions.input import Reason
 from nuntwist.sessions.output import BEHIND, Output
-from nuntwist.testing import client_frame, split_frames
+from nuntwist.testing import PageConnection, client_frame, split_frames
 from nuntwist.watches import catch_up
 from tests.support.memory_nodes.line import PING, PONG, LinePage
 from tests.support.memory_nodes.rules import Site, site_with_functions
@@ -21,6 +22,7 @@ from tests.support.memory_nodes.rules import Site, site_with_functions
 SLOW = 50_000
 """400 kbit/s, in bytes a second."""
 FAST = math.inf
+BROWSER = b"User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"
 RULES = """
 auth.upload = "100MiB/minute"
 
@@ -111,6 +113,13 @@ class Board:
         self.page.request("set", key="board/other", value=1)
         self.clock.advance(0.1)
         self.change()
+
+
+def token_holder(board: Board, header: bytes) -> PageConnection:
+    """Connect with another header in the handshake, and log in with the database's token."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(testing, "UPGRADE", testing.UPGRADE[:-2] + header + b"\r\n\r\n")
+        return board.site.node.page("d", "t")
 
 
 def bound(size: int) -> float:
@@ -209,14 +218,14 @@ def test_a_distant_client_gets_a_whole_burst_of_messages() -> None:
     assert len(board.page.heard) == 200
 
 
-def test_a_back_end_loses_no_message_to_a_late_pong() -> None:
+def test_a_browser_with_a_token_loses_no_message_to_a_late_pong() -> None:
     board = Board(SLOW)
-    back_end = LinePage(board.site.node.page("d", "t"), SLOW)
-    back_end.request("watch", patterns=["board/cursor"])
+    browser = LinePage(token_holder(board, BROWSER), SLOW)
+    browser.request("watch", patterns=["board/cursor"])
     board.clock.advance(1.0)
     board.run(4.0, lambda: board.publish(5_000))
     board.clock.advance(10.0)
-    assert (len(back_end.heard), len(board.page.heard) < 80) == (80, True)
+    assert (len(browser.heard), len(board.page.heard) < 80) == (80, True)
 
 
 # -- clients that must not be slowed -------------------------------------------------------------
@@ -385,6 +394,26 @@ def test_only_a_watcher_of_the_json_dialect_is_pinged() -> None:
     board.run(0.5, lambda: (board.change(), reader.request("get", key="board/0")))
     assert reader.pings == 0
     assert PING not in [opcode for opcode, _ in split_frames(classic.taken())[0]]
+
+
+@pytest.mark.parametrize("watch", WATCHES)
+@pytest.mark.parametrize(
+    ("header", "is_pinged"),
+    [
+        (BROWSER, True),
+        (b"User-Agent: Go-http-client/1.1", False),
+        (b"Origin: http://test", False),
+    ],
+)
+def test_of_the_holders_of_a_token_only_a_browser_is_pinged(
+    header: bytes, is_pinged: bool, watch: str
+) -> None:
+    board = Board(FAST)
+    client = LinePage(token_holder(board, header), FAST)
+    client.request("watch", **WATCHES[watch])
+    board.run(0.5, board.change)
+    assert client.shown
+    assert (client.pings > 0) == is_pinged
 
 
 @pytest.mark.parametrize("cut", [1, 10, 22, 30])
