@@ -100,3 +100,19 @@ def test_a_distant_client_keeps_up_with_a_megabyte_a_second(scene: Scene) -> Non
     age = greatest_age(report)
     print(f"measured: distant: first load of 10 MB {report['load']} s, age {age} s")
     assert age < 1.5
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("server", ["node", "worker", "reader", "instance"])
+def test_pages_that_share_a_line_stay_current(scene: Scene, server: str) -> None:
+    scene.serve(server)
+    scene.open_crowd(scene.route("direct"), pages=30)
+    scene.network.limit(PHONE, "2mbit")
+    # All moves would need over twice the line. The newest ones fit about eight times a second.
+    scene.drag(30, size=300)
+    lags = sorted(scene.report()["lags"])
+    p95 = lags[len(lags) * 95 // 100]
+    worst = lags[-1]
+    print(f"measured: shared line, {server}: lag: p95 {p95} s, worst {worst} s")
+    # The worst lag comes at the start, before the node has measured the slowed line.
+    assert (p95 < 2.0, worst < 8.0) == (True, True)

@@ -1,5 +1,6 @@
 """Pages on slow lines.
 
-- ``scene``        runs a page behind a real token bucket; ``page.js`` is the page's code
+- ``scene``        runs a page behind a real token bucket; ``page.js`` is the page's code, and
+  ``crowd.js`` that of many pages
 - ``round_trips``  counts the round trips that a page waits for
 """

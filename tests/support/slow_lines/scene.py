@@ -195,7 +195,14 @@ class Scene:
 
     def open_page(self, url: str, watch: str, browser: str = "node") -> None:
         """Start the page, and wait for its first load. A URL on loopback bypasses the bucket."""
-        command = self._command_of(browser, url, watch)
+        self._open(self._command_of(browser, url, watch), url, pages=1)
+
+    def open_crowd(self, url: str, pages: int) -> None:
+        """Start many pages in one process of Node.js, and wait for the first load of all."""
+        self.write("public/page.js", Path(__file__).with_name("crowd.js").read_text())
+        self._open(self._command_of("node", url, str(pages)), url, pages)
+
+    def _open(self, command: list[str], url: str, pages: int) -> None:
         with ExitStack() as stack:
             if self._with_worker is not None:
                 stack.enter_context(paused(self._with_worker.pid))
@@ -205,7 +212,7 @@ class Scene:
             if self._with_worker is not None:
                 worker = psutil.Process(worker_of(self._with_worker))
                 before = len(worker.net_connections())
-                wait_until(lambda: len(worker.net_connections()) > before, "the page")
+                wait_until(lambda: len(worker.net_connections()) >= before + pages, "the pages")
         wait_until(lambda: self.back_end.get("reports/loaded"), "the first load")
 
     def _command_of(self, browser: str, url: str, watch: str) -> list[str]:
@@ -246,20 +253,31 @@ class Scene:
 
         :param has_new_keys: whether each value goes into a key of its own.
         """
-        began = time.time()
-        for step in range(round(seconds * 20)):
-            time.sleep(max(0.0, began + step / 20 - time.time()))
-            now = round(time.time() * 1000)
+        for now in _ticks(seconds):
             text = random_text(size)
             if has_new_keys:
                 self.back_end.set(f"board/{now}", text)
             self.back_end.set("board/0", {"at": now, "text": "" if has_new_keys else text})
+
+    def drag(self, seconds: float, size: int) -> None:
+        """Write each of the two shapes of ``crowd.js`` 20 times a second, with ``size`` bytes."""
+        for now in _ticks(seconds):
+            for key in ("board/0", "board/1"):
+                self.back_end.set(key, {"at": now, "text": random_text(size)})
 
     def report(self) -> Any:
         """End the measurement, and return the page's report (see ``page.js``)."""
         self.back_end.set("board/0", {"isLast": True})
         wait_until(lambda: self.back_end.get("reports/done"), "the report")
         return self.back_end.get("reports/done")
+
+
+def _ticks(seconds: float) -> Iterator[int]:
+    """Yield the wall time in milliseconds, 20 times a second."""
+    began = time.time()
+    for step in range(round(seconds * 20)):
+        time.sleep(max(0.0, began + step / 20 - time.time()))
+        yield round(time.time() * 1000)
 
 
 def _is_listening(port: int) -> bool:
