@@ -188,6 +188,7 @@ def _program(*names: str) -> str:
 
 def _start_chromium() -> WebDriver:
     options = webdriver.ChromeOptions()
+    options.accept_insecure_certs = True
     options.binary_location = _program("chromium")
     for option in BROWSER_OPTIONS:
         options.add_argument(option)
@@ -197,6 +198,7 @@ def _start_chromium() -> WebDriver:
 
 def _start_firefox() -> WebDriver:
     options = webdriver.FirefoxOptions()
+    options.accept_insecure_certs = True
     options.binary_location = _program("firefox-esr", "firefox")
     options.add_argument("-headless")
     # Starting new processes for each tab would take much of the CPU time of a test. So Firefox
@@ -211,6 +213,7 @@ def _start_firefox() -> WebDriver:
 
 def _start_webkit(cleanup: ExitStack) -> WebDriver:
     options = webdriver.WebKitGTKOptions()
+    options.accept_insecure_certs = True
     installed = Path("/usr/lib").glob("*/webkit2gtk-4.1/MiniBrowser")
     options.binary_location = _program("MiniBrowser", *map(str, installed))
     options.add_argument("--automation")
