@@ -116,3 +116,18 @@ def test_pages_that_share_a_line_stay_current(scene: Scene, server: str) -> None
     print(f"measured: shared line, {server}: lag: p95 {p95} s, worst {worst} s")
     # The worst lag comes at the start, before the node has measured the slowed line.
     assert (p95 < 2.0, worst < 8.0) == (True, True)
+
+
+@pytest.mark.campaign
+def test_a_watch_stays_current_during_a_long_upload(scene: Scene) -> None:
+    scene.serve()
+    scene.open_page(scene.route("direct"), "key")
+    scene.network.limit_uplink(PHONE, "400kbit")
+    scene.change(2, size=1500)
+    scene.start_upload(800_000)
+    scene.change(25, size=1500)
+    report = scene.report()
+    age = greatest_age(report)
+    assert "upload" in report, "the upload has not ended"
+    print(f"measured: upload of {report['upload']} s: age {age} s")
+    assert (report["upload"] > 10.0, age < 3.0) == (True, True)

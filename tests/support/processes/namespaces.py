@@ -43,6 +43,14 @@ def _run(*command: str) -> str:
     return done.stdout
 
 
+def _add_bucket(interface: str, rate: str) -> None:
+    """Pass the packets that leave an interface through a token bucket with a queue of 200 ms."""
+    # Otherwise the bucket would get packets that are larger than its burst.
+    _run("ip", "link", "set", interface, "gso_max_size", "1500")
+    bucket = "tbf", "rate", rate, "burst", "4kb", "latency", "200ms"
+    _run("tc", "qdisc", "replace", "dev", interface, "root", *bucket)
+
+
 @functools.cache
 def why_not() -> str | None:
     """Return the reason why network namespaces are unavailable, or None if they work."""
@@ -179,11 +187,12 @@ class Network:
 
     def limit(self, place: int, rate: str) -> None:
         """Pass the packets for a host through a token bucket, with a rate such as ``400kbit``."""
-        outer = f"{self._bridge}-{place}"
-        # Otherwise the bucket would get packets that are larger than its burst.
-        _run("ip", "link", "set", outer, "gso_max_size", "1500")
-        bucket = "tbf", "rate", rate, "burst", "4kb", "latency", "200ms"
-        _run("tc", "qdisc", "replace", "dev", outer, "root", *bucket)
+        _add_bucket(f"{self._bridge}-{place}", rate)
+
+    def limit_uplink(self, place: int, rate: str) -> None:
+        """Pass the packets from a host through a token bucket, as :meth:`limit` does."""
+        with self.inside(place):
+            _add_bucket("eth0", rate)
 
     def signal(self, place: int, number: int) -> None:
         """Send a signal to all processes of a host."""

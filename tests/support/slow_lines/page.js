@@ -1,5 +1,6 @@
 // Watches a value that holds the time of its write, and measures how old the shown one is. It also
-// writes a key of its own now and then. When the value says so, it stores its measurements.
+// writes a key of its own now and then. When the value says so, it uploads a long value, or stores
+// its measurements.
 
 /** @param {Function} connect @param {string} url @param {string} watch the kind of watch */
 export function measure(connect, url, watch) {
@@ -14,6 +15,14 @@ export function measure(connect, url, watch) {
     report.writes.push((Date.now() - sentAt) / 1000);
     setTimeout(writeAndWait, 1000);
   };
+  const upload = async (length) => {
+    const randomCharacter = () => String.fromCharCode(Math.random() * 256);
+    const text = btoa(Array.from({ length }, randomCharacter).join("")).slice(0, length);
+    await db.set("reports/uploading", true);
+    const sentAt = Date.now();
+    await db.set("board/upload", text);
+    report.upload = (Date.now() - sentAt) / 1000;
+  };
   const show = (value) => {
     if (!latest) {
       report.load = (Date.now() - began) / 1000;
@@ -22,6 +31,7 @@ export function measure(connect, url, watch) {
       setInterval(() => latest.at && report.ages.push([Date.now(), latest.at]), 100);
     }
     if (value.at && value.at !== latest?.at) report.shown.push(value.at);
+    if (value.upload && !latest?.upload) upload(value.upload);
     if (value.isLast && !latest?.isLast) db.set("reports/done", report);
     latest = value;
   };

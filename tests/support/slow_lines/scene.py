@@ -44,6 +44,7 @@ auth.anonymous = "600/hour"
 [keys."board/{id}"]
 list = "anyone"
 write = "anyone"
+max_bytes = "1MiB"
 
 [keys."reports/{name}"]
 write = "anyone"
@@ -264,6 +265,11 @@ class Scene:
         for now in _ticks(seconds):
             for key in ("board/0", "board/1"):
                 self.back_end.set(key, {"at": now, "text": random_text(size)})
+
+    def start_upload(self, length: int) -> None:
+        """Let the page begin to write one random text of ``length`` characters."""
+        self.back_end.merge("board/0", {"upload": length})
+        wait_until(lambda: self.back_end.get("reports/uploading"), "the upload")
 
     def report(self) -> Any:
         """End the measurement, and return the page's report (see ``page.js``)."""
