@@ -349,6 +349,7 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             return
         if self._is_json and self.factory.reports_progress:
             self._report_progress(self.session)
+        self._note_upload(self.session)
         self._track_input(len(self._pending) + self._buffered(), self._has_ended)
         self._has_ended = False
         if self.inside_message:
@@ -358,6 +359,12 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             is_known = self._inflater is None and current is not None and current.fin
             limit = announced if is_known else self.maxMessagePayloadSize
             self._policy.large_requests.track(self, received, announced, limit)
+
+    def _note_upload(self, session: Session) -> None:
+        """Keep a page's watches going while its pongs wait behind the messages that it sends."""
+        flow = session.output.flow
+        if flow is not None and flow.note_upload(is_new=not self._has_partial):
+            self.factory.pipeline.changes.catch_up.skip_pongs(session)
 
     def _report_progress(self, session: Session) -> None:
         """Tell a client that its message is still arriving. Its probe waits behind that message,

@@ -256,10 +256,8 @@ class Delivery:
 
     def pong(self, session: Session, payload: bytes) -> bool:
         """Handle a pong of a WebSocket client, and return whether it has confirmed any output."""
-        if (ping := session.output.pong(payload)) is None:
+        if not session.output.pong(payload):
             return False
-        if ping:
-            session.write(ping)
         self.wake(session)
         return True
 

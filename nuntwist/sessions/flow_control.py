@@ -1,18 +1,23 @@
 """Measures how much output is on its way to a WebSocket client, by pings that carry a byte count.
 
 A full socket shows a slow client too late, because the kernel and a proxy can buffer megabytes. But
-a browser responds to a ping by itself, and only after it has received all earlier bytes. So a ping
-follows each ``PING_BYTES`` of output, and its pong *confirms* that output.
+a browser responds to a ping by itself, and only after it has received all earlier bytes. So pings
+follow the output, and each pong *confirms* the bytes before its ping.
 
-The *flow-control limit* is the amount that was confirmed in the last *period*: the shortest round
-trip plus ``QUEUE_SECONDS``. A line carries that much without a longer queue. While more is
-unconfirmed, the connection is *congested*, and its watches skip states. This is the estimate of the
-bandwidth-delay product in BBR (Cardwell et al., "BBR: Congestion-Based Congestion Control", 2016).
+The *period* is the shortest round trip plus ``QUEUE_SECONDS``. The *stride* estimates the bytes
+that the line carries in a period, and a ping follows each stride. Each pong corrects the stride by
+how late it is, much as FAST TCP corrects its window (Wei et al., "FAST TCP", 2006). The stride has
+no minimum, so pages that share a line together queue only what it carries.
+
+A connection is *congested* while two pings are unanswered, or more than two strides are
+unconfirmed. Its watches then skip states.
 
 Invariants:
 
-- A congested connection has an unanswered ping, whose pong ends the congestion. No timer is needed.
-  A missing pong proves nothing while the node does not read the connection; callers check that.
+- A congested connection has an unanswered ping, whose pong can end the congestion, so no timer is
+  needed. That is why only the bytes before the last ping count as unconfirmed.
+- A missing pong proves nothing while the node does not read the connection, which callers check.
+  Nor does it while a long message is arriving; see :meth:`FlowControl.note_upload`.
 - A client that has never responded is never congested, so only its full socket slows it.
 """
 
@@ -22,21 +27,28 @@ from collections.abc import Callable
 from typing import Final
 
 PING_BYTES: Final = 16 << 10
-MIN_LIMIT: Final = 2 * PING_BYTES
-"""The lowest flow-control limit. Output goes on while one ping is on its way, so that a distant
-client with few changes never waits."""
-QUEUE_SECONDS: Final = 0.3
+"""The first stride. While no ping is unanswered, the clock is read only after this many bytes."""
+PING_SECONDS: Final = 1.0
+"""``PING_BYTES`` of output get a ping after this time, so that the stride cannot grow far beyond
+what the line has really carried."""
+QUEUE_SECONDS: Final = 0.15
 """How long output may be queued on the line."""
 MAX_ROUND_TRIP: Final = 0.7
 """The shortest round trip counts as at most this many seconds. It may have been measured behind a
-queue, which the limit would then keep."""
+queue, which the stride would then keep."""
+MAX_GROWTH: Final = 2.0
+"""A stride is at most this many times the bytes that the last answered ping has covered."""
 LATE_SECONDS: Final = 1.0
 """A congested visitor gets no published messages while a ping has been unanswered this long."""
 EXCESS_SECONDS: Final = 3.0
 """For this long after a dropped message, congestion alone drops the next one. Otherwise a lasting
 excess would fill the line for another ``LATE_SECONDS`` each time."""
+FEW_BYTES: Final = 8 << 10
+"""No published message is dropped while at most this many bytes are unconfirmed."""
+UPLOAD_SECONDS: Final = 0.5
+"""While a long message is arriving, waiting changes are sent this often without a pong."""
 MAX_PINGS: Final = 256
-"""The maximum number of unanswered pings, and of the pongs in one period, that are remembered."""
+"""The maximum number of unanswered pings."""
 PAYLOAD_BYTES: Final = 16
 """The payload of a ping is its byte count in this many decimal digits."""
 _NEVER: Final = float("-inf")
@@ -47,12 +59,12 @@ class FlowControl:
     """The pings and pongs of one connection. The caller writes the frames that it returns.
 
     :param seconds: returns the monotonic time.
-    :param stagger: shortens the distance to the second ping by that many bytes, so that the
-        watchers of one key do not all respond at the same change.
-    :ivar interval: the bytes of output after which the next ping is due; 0 before the first ping.
-    :ivar sent: the bytes of output when the last ping was due.
+    :param stagger: bytes that count as written after the first ping, so that the watchers of one
+        key do not all respond at the same change.
+    :ivar interval: the bytes of output after which :meth:`count` must be called; 0 for any write.
+    :ivar sent: the bytes of output before the last ping.
     :ivar confirmed: the bytes of output that the client has received.
-    :ivar is_congested: whether more than the flow-control limit is unconfirmed.
+    :ivar is_congested: whether the watches must skip states.
     :ivar has_reserve: whether no ping was due since the congestion began. Until then, a write is
         still preceded by all its changes, so that one large change delays no fast client's write.
     """
@@ -60,11 +72,14 @@ class FlowControl:
     __slots__ = (
         "_dropped_at",
         "_has_responded",
+        "_period",
+        "_pinged_at",
         "_pings",
-        "_pongs",
-        "_round_trip",
         "_seconds",
-        "_stagger",
+        "_spared_until",
+        "_stride",
+        "_upload_due_at",
+        "_written",
         "confirmed",
         "has_reserve",
         "interval",
@@ -74,85 +89,112 @@ class FlowControl:
 
     def __init__(self, seconds: Callable[[], float], stagger: int) -> None:
         self._seconds = seconds
-        self._stagger = stagger % PING_BYTES
+        self._period = MAX_ROUND_TRIP + QUEUE_SECONDS
+        self._stride = PING_BYTES
+        self._written = stagger % PING_BYTES
         self._has_responded = False
+        self._pinged_at = seconds()
+        # The unanswered pings by their byte counts, oldest first. Each has the time when it was
+        # sent, and the bytes that were unconfirmed then.
+        self._pings = {0: (self._pinged_at, 0)}
         self._dropped_at = _NEVER
-        self._round_trip = MAX_ROUND_TRIP
-        # When each unanswered ping was sent, by its byte count, oldest first.
-        self._pings: dict[int, float] = {}
-        # The time of each pong in the last period, with the bytes that it adds to the limit.
-        self._pongs: list[tuple[float, float]] = []
-        self.interval = 0
+        self._upload_due_at = _NEVER
+        self._spared_until = _NEVER
+        self.interval = PING_BYTES - self._written
         self.sent = 0
         self.confirmed = 0
         self.is_congested = False
         self.has_reserve = True
 
+    def last_ping(self) -> bytes:
+        """Return the frame of the newest ping if it is unanswered; otherwise empty bytes. For a new
+        connection that is the first ping, which measures the round trip."""
+        return _PING % self.sent if self._pings else b""
+
+    def count(self, size: int) -> bytes:
+        """Count the bytes that were written since the last call, and set ``interval``.
+
+        :return: the frame of a ping that must follow these bytes; empty if none is due.
+        """
+        now = self._seconds()
+        self._written += size
+        frame = self._ping(now) if self._is_ping_due(now) else b""
+        if self._pings and self._has_responded:
+            self.interval = 0
+        else:
+            new_bytes = self._written - self.sent
+            self.interval = max(0, min(self._stride - new_bytes, PING_BYTES))
+        return frame
+
+    def _is_ping_due(self, now: float) -> bool:
+        new_bytes = self._written - self.sent
+        if not new_bytes or len(self._pings) >= MAX_PINGS:
+            return False
+        waited = now - self._pinged_at
+        if self._pings and waited >= self._period:
+            return True
+        return new_bytes >= self._stride or (new_bytes >= PING_BYTES and waited >= PING_SECONDS)
+
+    def _ping(self, now: float) -> bytes:
+        self.sent = self._written
+        self._pinged_at = now
+        self._pings[self.sent] = now, self.sent - self.confirmed
+        self.has_reserve = not self.is_congested
+        self._update()
+        return _PING % self.sent
+
+    def pong(self, payload: bytes) -> bool:
+        """Handle a pong, which also stands for those of all earlier pings.
+
+        :return: False if the pong responds to no unanswered ping, and so was ignored.
+        """
+        pings = self._pings
+        if not payload.isdigit() or (confirmed := int(payload)) not in pings:
+            return False
+        pinged_at, in_flight = pings[confirmed]
+        delay = self._seconds() - pinged_at
+        while confirmed in pings:
+            del pings[next(iter(pings))]
+        self._period = min(self._period, delay + QUEUE_SECONDS)
+        # A punctual pong shows that the line carries all that was in flight. Without counting that,
+        # the stride of a distant client would grow by only a few per cent at each pong.
+        covered = in_flight if delay <= self._period else confirmed - self.confirmed
+        if covered:
+            growth = self._period / max(delay, self._period / MAX_GROWTH)
+            self._stride = round(covered * growth)
+        self.confirmed = confirmed
+        self._has_responded = True
+        self._update()
+        return True
+
+    def _update(self) -> None:
+        is_late = len(self._pings) >= 2 or self.sent - self.confirmed > 2 * self._stride
+        self.is_congested = is_late and self._has_responded
+
+    def note_upload(self, *, is_new: bool) -> bool:
+        """Record that a read has ended inside a message, behind which the client's pongs may wait.
+
+        :param is_new: whether the previous read had ended between two messages.
+        :return: whether to send the waiting changes without a pong. That is true only at intervals,
+            because the line to the client may be slow as well.
+        """
+        now = self._seconds()
+        is_due = not is_new and now >= self._upload_due_at
+        if is_new or is_due:
+            self._upload_due_at = now + UPLOAD_SECONDS
+        if is_due:
+            self._spared_until = now + LATE_SECONDS
+        return is_due
+
     def drop_message(self) -> bool:
         """Decide whether a published message for a visitor is dropped."""
-        if not self.is_congested:
+        if not self.is_congested or self.sent - self.confirmed <= FEW_BYTES:
             return False
         now = self._seconds()
-        oldest_ping = next(iter(self._pings.values()))
+        if now < self._spared_until:
+            return False
+        oldest_ping, _ = next(iter(self._pings.values()))
         if now < oldest_ping + LATE_SECONDS and now >= self._dropped_at + EXCESS_SECONDS:
             return False
         self._dropped_at = now
         return True
-
-    def ping(self, excess: int) -> bytes:
-        """Return the first ping, or the one that is due after ``interval`` bytes.
-
-        :param excess: by how many bytes the output has exceeded the interval.
-        :return: a frame; empty while ``MAX_PINGS`` are unanswered.
-        """
-        self.sent += self.interval + excess
-        self.interval = PING_BYTES - self._stagger
-        self._stagger = 0
-        self.has_reserve = not self.is_congested
-        now = self._seconds()
-        self._update(now)
-        return self._new_ping(now)
-
-    def last_ping(self) -> bytes:
-        """Return the frame of the newest ping if it is unanswered; otherwise empty bytes."""
-        return _PING % next(reversed(self._pings)) if self._pings else b""
-
-    def pong(self, payload: bytes) -> bytes | None:
-        """Handle a pong, which also stands for those of all earlier pings.
-
-        :return: the frame of a ping that had to be left out, which is usually empty. None if the
-            pong responds to no unanswered ping, and so was ignored.
-        """
-        pings = self._pings
-        if not payload.isdigit() or (confirmed := int(payload)) not in pings:
-            return None
-        now = self._seconds()
-        waited = now - pings[confirmed]
-        has_left_out = self.sent not in pings
-        while confirmed in pings:
-            del pings[next(iter(pings))]
-        self._round_trip = min(self._round_trip, waited)
-        # Bytes that took longer than a period count only in part. Otherwise a large value, or the
-        # pongs that arrive together after a stall, would make a slow line look fast.
-        period = self._round_trip + QUEUE_SECONDS
-        share = period / max(period, waited)
-        self._pongs.append((now, (confirmed - self.confirmed) * share))
-        self.confirmed = confirmed
-        self._has_responded = True
-        self._update(now)
-        return self._new_ping(now) if has_left_out else b""
-
-    def _new_ping(self, now: float) -> bytes:
-        if len(self._pings) >= MAX_PINGS:
-            return b""
-        self._pings[self.sent] = now
-        return _PING % self.sent
-
-    def _update(self, now: float) -> None:
-        pongs = self._pongs
-        period_began = now - self._round_trip - QUEUE_SECONDS
-        while pongs and (pongs[0][0] < period_began or len(pongs) > MAX_PINGS):
-            del pongs[0]
-        unconfirmed = self.sent - self.confirmed
-        is_above_minimum = self._has_responded and unconfirmed > MIN_LIMIT
-        self.is_congested = is_above_minimum and unconfirmed > sum(size for _, size in pongs)

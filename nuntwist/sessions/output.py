@@ -462,8 +462,8 @@ class Output:
         :return: the first ping, which measures the line before the first load fills it.
         """
         self.flow = flow
-        self.until_ping = 0
-        return self.ping()
+        self.until_ping = flow.interval
+        return flow.last_ping()
 
     def with_ping(self, data: bytes) -> bytes:
         """Count bytes that are about to be written, and return them with a ping if one is due. The
@@ -472,19 +472,19 @@ class Output:
         return data if self.until_ping > 0 else data + self.ping()
 
     def ping(self) -> bytes:
-        """Return the ping that is due because ``until_ping`` is used up, or empty bytes."""
+        """Return a ping if one is due, or else empty bytes. ``until_ping`` must be used up."""
         if (flow := self.flow) is None:
             self.until_ping = _NO_PING
             return b""
-        frame = flow.ping(excess=-self.until_ping)
+        frame = flow.count(flow.interval - self.until_ping)
         self.until_ping = flow.interval
         self.congested = flow.is_congested
         return frame
 
-    def pong(self, payload: bytes) -> bytes | None:
+    def pong(self, payload: bytes) -> bool:
         """Handle a pong; see :meth:`FlowControl.pong`."""
-        if (flow := self.flow) is None:
-            return None
-        frame = flow.pong(payload)
+        flow = self.flow
+        if flow is None or not flow.pong(payload):
+            return False
         self.congested = flow.is_congested
-        return frame
+        return True

@@ -232,6 +232,11 @@ class CatchUp:
         if (behind := self.sessions.get(session)) is not None and behind.is_for(session):
             self._collect_all_keys(session, behind)
 
+    def skip_pongs(self, session: Session) -> None:
+        """If a session's changes wait for a pong, send them without it."""
+        if (behind := self.sessions.get(session)) is not None:
+            self._stop_waiting(session, behind)
+
     def has_unsent_rest(self, session: Session) -> bool:
         """Whether changes are queued for a session that :meth:`discard_unwatched` cannot remove,
         because its catch-up has begun."""

@@ -66,7 +66,7 @@ def test_a_page_on_a_slow_line_stays_current(
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("path", ["direct", "caddy"])
-def test_a_stall_is_not_replayed(scene: Scene, path: str) -> None:
+def test_only_the_beginning_of_a_stall_is_replayed(scene: Scene, path: str) -> None:
     scene.serve()
     scene.open_page(scene.route(path), "key")
     scene.network.limit(PHONE, "4mbit")
@@ -83,7 +83,7 @@ def test_a_stall_is_not_replayed(scene: Scene, path: str) -> None:
     replayed = [at for at in report["shown"] if began * 1000 < at < healed * 1000]
     age = greatest_age(report, since=delivers + 1.0)
     print(f"measured: stall, {path}: {len(replayed)} of 100 states replayed, then age {age} s")
-    assert (len(replayed) < 20, age < 1.0) == (True, True)
+    assert (len(replayed) < 35, age < 1.0) == (True, True)
 
 
 @pytest.mark.campaign
@@ -115,7 +115,7 @@ def test_pages_that_share_a_line_stay_current(scene: Scene, server: str) -> None
     worst = lags[-1]
     print(f"measured: shared line, {server}: lag: p95 {p95} s, worst {worst} s")
     # The worst lag comes at the start, before the node has measured the slowed line.
-    assert (p95 < 2.0, worst < 8.0) == (True, True)
+    assert (p95 < 1.5, worst < 8.0) == (True, True)
 
 
 @pytest.mark.campaign

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import json
 import math
+import random
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from nuntwist import testing
-from nuntwist.sessions.flow_control import MAX_PINGS, MIN_LIMIT, PING_BYTES, FlowControl
+from nuntwist.sessions.flow_control import MAX_PINGS, PING_BYTES, QUEUE_SECONDS, FlowControl
 from nuntwist.sessions.input import Reason
 from nuntwist.sessions.output import BEHIND, Output
 from nuntwist.testing import PageConnection, client_frame, split_frames
 from nuntwist.watches import catch_up
+from tests.support.cases import seeds
 from tests.support.memory_nodes.line import PING, PONG, LinePage
 from tests.support.memory_nodes.rules import Site, site_with_functions
 
@@ -102,7 +105,7 @@ class Board:
         return max(ages)
 
     def congest(self) -> None:
-        """Send more than the limit, while the page responds to no ping."""
+        """Send several strides, while the page responds to no ping."""
         self.page.answered_pings = "none"
         self.run(0.5, self.change)
         assert self.counters.congestion_waits == 1
@@ -175,16 +178,85 @@ def test_a_page_that_drags_a_value_does_not_fill_its_own_line(size: int, per_sec
 
 @pytest.mark.parametrize("rate", [SLOW * 8, FAST])
 @pytest.mark.parametrize("was_busy", [False, True])
-def test_a_stall_is_not_replayed(rate: float, was_busy: bool) -> None:
+def test_only_the_beginning_of_a_stall_is_replayed(rate: float, was_busy: bool) -> None:
     board = Board(rate)
     board.run(3.0 if was_busy else 0.05, board.change)
     board.page.rate = 0
     board.page.changes.clear()
     board.run(5.0, board.change)
     board.page.rate = rate
-    board.run(0.5, board.change)
+    healed_at = board.clock.seconds()
+    board.run(1.0, board.change)
     assert board.age < 0.3
-    assert len(board.page.changes) < 25
+    replayed = [change for change in board.page.changes if change["value"]["at"] < healed_at]
+    assert len(replayed) <= 1.25 * 20
+
+
+def test_a_page_with_a_small_share_of_a_line_queues_little() -> None:
+    board = Board(2_000_000 / 8 / 30, round_trip=0.03)
+    board.run(10.0, lambda: board.change(300, keys=2))
+    assert board.run(20.0, lambda: board.change(300, keys=2)) < 0.7
+
+
+@pytest.mark.parametrize("size", [0, 300, 5_000])
+def test_a_short_pause_of_the_line_does_not_freeze_a_page(size: int) -> None:
+    board = Board(FAST, round_trip=0.03)
+    for _ in range(20):
+        board.run(1.0, lambda: board.change(size))
+        board.page.rate = 0
+        board.run(0.6, lambda: board.change(size))
+        board.page.rate = FAST
+        assert board.run(1.0, lambda: board.change(size)) < 1.0
+        assert board.age < 0.2
+
+
+# -- a long upload -------------------------------------------------------------------------------
+
+
+def upload(board: Board, size: int) -> Iterator[None]:
+    """Send writes of ``size`` bytes at 400 kbit/s. Each step takes a twentieth of a second."""
+    request = {"id": 1, "method": "set", "params": {"key": "board/big", "value": "x" * size}}
+    frame = client_frame(json.dumps(request).encode())
+    board.page.answered_pings = "none"
+    unsent = b""
+    while True:
+        if len(unsent) <= SLOW // 20:
+            unsent += frame
+        board.page.connection.deliver(unsent[: SLOW // 20])
+        unsent = unsent[SLOW // 20 :]
+        yield None
+
+
+@pytest.mark.parametrize("size", [190_000, 20_000])
+def test_watches_and_messages_go_on_while_pongs_wait_behind_an_upload(size: int) -> None:
+    board = Board(FAST, watch="key")
+    board.page.request("watch", patterns=["board/cursor"])
+    board.run(1.0, board.change)
+    uploading = upload(board, size)
+    assert board.run(10.0, lambda: (next(uploading), board.change(), board.publish())) < 0.8
+    assert board.counters.congestion_waits > 10
+    assert board.counters.messages_dropped == 0
+
+
+def test_a_change_that_waits_when_an_upload_begins_is_sent() -> None:
+    board = Board(FAST, watch="key")
+    board.congest()
+    board.run(1.0, upload(board, 190_000).__next__)
+    assert board.page.shown["board/0"] == board.site.value("board/0")
+
+
+def test_short_messages_in_two_packets_do_not_count_as_an_upload() -> None:
+    board = Board(FAST)
+    board.congest()
+    request = {"id": 1, "method": "get", "params": {"key": "board/none"}}
+    frame = client_frame(json.dumps(request).encode())
+
+    def act() -> None:
+        board.page.connection.deliver(frame[:20])
+        board.page.connection.deliver(frame[20:])
+        board.change()
+
+    assert board.run(3.0, act) > 3.0
 
 
 # -- published messages --------------------------------------------------------------------------
@@ -248,10 +320,23 @@ def test_a_distant_client_keeps_up_with_a_megabyte_a_second(count: int, size: in
     assert board.run(1.0, stream.__next__) < 0.25
 
 
-def test_a_distant_client_with_few_changes_gets_each_of_them() -> None:
-    board = Board(FAST, round_trip=0.3)
+@pytest.mark.parametrize("round_trip", [0.3, 0.8])
+def test_a_distant_client_with_few_changes_gets_each_of_them(round_trip: float) -> None:
+    board = Board(FAST, round_trip)
+    board.clock.advance(1.0)
+    board.change(size=0)
+    board.clock.advance(1.0)
     board.run(20.0, lambda: board.change(1_000), per_second=10)
     assert (board.counters.congestion_waits, board.page.pings > 10) == (0, True)
+
+
+def test_a_very_distant_client_soon_gets_each_of_many_changes() -> None:
+    board = Board(FAST, round_trip=0.8)
+    board.clock.advance(1.0)
+    board.run(5.0, board.change)
+    waits = board.counters.congestion_waits
+    board.run(5.0, board.change)
+    assert board.counters.congestion_waits == waits
 
 
 def test_a_client_that_has_never_responded_gets_every_change() -> None:
@@ -439,27 +524,114 @@ def test_a_pong_that_responds_to_no_ping_changes_nothing(payload: bytes) -> None
     assert not board.page.connection.closed
 
 
+class Line:
+    """A ``FlowControl`` whose first ping was answered at once, with a clock and a writer.
+
+    :ivar pings: the payloads of the pings that have no pong yet.
+    """
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.clock = Mock(side_effect=lambda: self.now)
+        self.flow = FlowControl(self.clock, stagger=0)
+        self.output = Output()
+        first_ping = self.output.begin_pings(self.flow)
+        assert self.output.pong(first_ping[2:])
+        self.pings: list[bytes] = []
+
+    def write(self, size: int) -> bool:
+        """Write bytes, and return whether a ping follows them."""
+        ping = self.output.with_ping(bytes(size))[size:]
+        if ping:
+            self.pings.append(ping[2:])
+        return bool(ping)
+
+    def respond(self) -> None:
+        assert self.output.pong(self.pings.pop(0))
+
+
+@pytest.mark.parametrize(("delay", "stride"), [(0.0, 32_768), (0.1, 24_576), (1.5, 1_638)])
+def test_a_pong_corrects_the_stride_by_its_delay(delay: float, stride: int) -> None:
+    line = Line()
+    assert (line.write(PING_BYTES - 1), line.write(1)) == (False, True)
+    line.now += delay
+    line.respond()
+    assert (line.write(stride - 1), line.write(1)) == (False, True)
+
+
+def test_a_fast_client_gets_one_ping_a_second_and_few_writes_read_the_clock() -> None:
+    line = Line()
+    pings = 0
+    for step in range(11_000):
+        if step == 1_000:
+            pings = 0
+            line.clock.reset_mock()
+        line.now += 0.001
+        if line.write(1_000):
+            line.respond()
+            pings += 1
+    assert 9 <= pings <= 11
+    assert line.clock.call_count < 10_000 / 14
+
+
+def test_a_write_pings_again_when_the_last_ping_is_unanswered_for_a_period() -> None:
+    line = Line()
+    line.write(PING_BYTES)
+    line.now += QUEUE_SECONDS * 0.9
+    assert (line.write(1), line.output.congested) == (False, False)
+    line.now += QUEUE_SECONDS * 0.2
+    assert (line.write(1), line.output.congested) == (True, True)
+
+
+@pytest.mark.parametrize("seed", seeds(5))
+def test_a_congested_connection_always_has_an_unanswered_ping(seed: int) -> None:
+    rng = random.Random(seed)
+    line = Line()
+    congested_steps = 0
+    for _ in range(3_000):
+        line.now += rng.choice([0.0, 0.01, 0.1, 0.6])
+        if line.pings and rng.random() < 0.5:
+            line.respond()
+        else:
+            line.write(rng.choice([0, 10, 300, 5_000, 100_000]))
+        assert line.pings or not line.output.congested
+        congested_steps += line.output.congested
+    assert 100 < congested_steps < 2_900
+
+
+def test_no_message_is_dropped_while_few_bytes_are_unconfirmed() -> None:
+    line = Line()
+    line.write(PING_BYTES)
+    line.now += 10.0
+    line.respond()
+    for _ in range(8):
+        line.now += 1.0
+        line.write(1_024)
+    assert (line.flow.is_congested, line.flow.drop_message()) == (True, False)
+    line.write(1_024)
+    assert line.flow.drop_message()
+
+
 def test_the_unanswered_pings_are_limited_and_the_rest_is_confirmed_later() -> None:
-    flow = FlowControl(lambda: 0.0, stagger=0)
-    flow.pong(flow.ping(excess=0)[2:])
-    frames = [frame for _ in range(3 * MAX_PINGS) if (frame := flow.ping(excess=0))]
-    assert (len(frames), flow.sent) == (MAX_PINGS, 3 * MAX_PINGS * PING_BYTES)
-    left_out = flow.pong(frames[-1][2:])
-    assert left_out
-    assert flow.pong(left_out[2:]) == b""
-    assert flow.confirmed == flow.sent
+    line = Line()
+    for _ in range(3 * MAX_PINGS):
+        line.write(PING_BYTES)
+    assert len(line.pings) == MAX_PINGS
+    assert line.output.pong(line.pings[-1])
+    assert line.write(1)
+    assert line.output.pong(line.pings[-1])
+    assert line.flow.confirmed == 3 * MAX_PINGS * PING_BYTES + 1
 
 
-def test_pongs_that_arrive_together_after_a_stall_do_not_raise_the_limit() -> None:
-    now = 0.0
-    flow = FlowControl(lambda: now, stagger=0)
-    flow.pong(flow.ping(excess=0)[2:])
-    frames = [flow.ping(excess=0) for _ in range(20)]
-    now = 10.0
-    for frame in frames:
-        flow.pong(frame[2:])
-    flow.ping(excess=MIN_LIMIT)
-    assert flow.is_congested
+def test_pongs_that_arrive_together_after_a_stall_do_not_raise_the_stride() -> None:
+    line = Line()
+    for _ in range(20):
+        line.write(PING_BYTES)
+    line.now = 10.0
+    while line.pings:
+        line.respond()
+    line.write(PING_BYTES)
+    assert line.output.congested
 
 
 def test_queued_output_makes_a_reader_slow_even_if_its_socket_has_room() -> None:
