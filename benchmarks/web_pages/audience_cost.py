@@ -42,7 +42,7 @@ SPREAD_SECONDS = 2.0
 """Single writes, first loads and resumes are spread evenly over this time."""
 OWN_KEY_ROUNDS = 10
 """The own key of each page changes in one of this many transactions."""
-CHECKED_PAGES = 100
+CHECK_EVERY = 100
 """One of this many pages applies its changes."""
 PROBE_SECONDS = 0.01
 
@@ -104,7 +104,7 @@ class _Scene:
         audience = Audience(node.http_address, pages, [{"patterns": []}], has_names=False)
         self._audience = opened.enter_context(closing(audience))
         self._views: list[dict[str, Any]] = []
-        for page in audience.pages[::CHECKED_PAGES]:
+        for page in audience.pages[::CHECK_EVERY]:
             self._views.append({})
             page.on_changes = partial(_apply, self._views[-1])
         self._connect()

@@ -363,8 +363,8 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
     def _note_upload(self, session: Session) -> None:
         """Keep a page's watches going while its pongs wait behind the messages that it sends."""
         flow = session.output.flow
-        if flow is not None and flow.note_upload(is_new=not self._has_partial):
-            self.factory.pipeline.changes.catch_up.skip_pongs(session)
+        if flow is not None and flow.note_upload(has_just_begun=not self._has_partial):
+            self.factory.pipeline.changes.catch_up.send_without_pong(session)
 
     def _report_progress(self, session: Session) -> None:
         """Tell a client that its message is still arriving. Its probe waits behind that message,

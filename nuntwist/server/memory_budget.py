@@ -2,9 +2,9 @@
 
 The *free* memory is what remains beside the empty processes. A quarter of it is for indexes. The
 pools for clients, queues and caches have their full sizes from ``FULL_SIZE_FROM``, and shrink in
-proportion below it. An eighth is kept for snapshots, socket buffers and the fragmentation of the
-heap. The data gets the rest, up to a half. Clients borrow some of the room that data and indexes do
-not use (:mod:`nuntwist.base.client_memory`).
+proportion below it. An eighth is kept for snapshots, socket buffers, the cache of chunks and the
+fragmentation of the heap. The data gets the rest, up to a half. Clients borrow some of the room
+that data and indexes do not use (:mod:`nuntwist.base.client_memory`).
 
 Caddy needs far more for a connection than the node does. If it shares the machine, its room for the
 default number of connections is subtracted from the free memory too.
@@ -42,7 +42,8 @@ ACCOUNTS_BURST: Final = 14 * MIB
 """What a burst of sign-ins adds to that, on SQLite or PostgreSQL. It comes out of the eighth that
 is kept, so that it lowers no limit."""
 BURST_FITS_FROM: Final = 110 * MIB
-"""The free memory from which a burst is counted. With less, it fits only if a pool is not full."""
+"""The free memory from which a burst is counted. With less, it fits only if a pool or the cache
+of chunks is not full."""
 CADDY_MEMORY: Final = 20 * MIB
 """The memory of Caddy without clients."""
 CADDY_CONNECTION_MEMORY: Final = 256 * KIB
@@ -65,11 +66,10 @@ CONNECTION_MEMORY: Final = 12 * KIB
 MIN_BUCKETS: Final = 5_000
 BUCKET_MEMORY: Final = 400
 """The bytes for each unit of ``Limits.rate_buckets``, over the tables that writes fill."""
-CHUNK_CACHE_OF_TOTAL: Final = 64
-CHUNK_CACHE_OF_FREE: Final = 36
-"""The cache of chunks gets at most these fractions of the total and of the free memory. It shrinks
-less than the pools do, because it helps only if it holds all that an audience loads. It comes out
-of the eighth that is kept, so that it lowers no limit."""
+CHUNK_TOTAL_DIVISOR: Final = 64
+CHUNK_FREE_DIVISOR: Final = 36
+"""The cache of chunks gets at most the total memory, and at most the free memory, divided by these.
+It shrinks less than the pools do, because it helps only if it holds all that an audience loads."""
 TIGHT_BELOW: Final = GIB
 """The free memory below which a node gives up some speed of uploads and logins to save memory."""
 SOCKET_UNSENT: Final = 16 * KIB
@@ -202,7 +202,7 @@ def memory_budget(
         scaled(_FULL.output_total // 4),
         8 * config.max_line,
     )
-    chunk_cache = min(total // CHUNK_CACHE_OF_TOTAL, usable // CHUNK_CACHE_OF_FREE)
+    chunk_cache = min(total // CHUNK_TOTAL_DIVISOR, usable // CHUNK_FREE_DIVISOR)
     other_programs = ACCOUNTS_BURST if has_accounts and free >= BURST_FITS_FROM else 0
     if caddy_room:
         other_programs += CADDY_MEMORY + connections * CADDY_CONNECTION_MEMORY - caddy_room

@@ -10,7 +10,8 @@ how late it is, much as FAST TCP corrects its window (Wei et al., "FAST TCP", 20
 no minimum, so pages that share a line together queue only what it carries.
 
 A connection is *congested* while two pings are unanswered, or more than two strides are
-unconfirmed. Its watches then skip states.
+unconfirmed. Its watches then skip states. Only visitors and browsers get these pings; see
+``Session.begin_flow_control``.
 
 Invariants:
 
@@ -37,7 +38,7 @@ MAX_ROUND_TRIP: Final = 0.7
 """The shortest round trip counts as at most this many seconds. It may have been measured behind a
 queue, which the stride would then keep."""
 MAX_GROWTH: Final = 2.0
-"""A stride is at most this many times the bytes that the last answered ping has covered."""
+"""A stride is at most this multiple of the bytes that were unconfirmed at the last answered ping."""
 LATE_SECONDS: Final = 1.0
 """A congested visitor gets no published messages while a ping has been unanswered this long."""
 EXCESS_SECONDS: Final = 3.0
@@ -65,8 +66,9 @@ class FlowControl:
     :ivar sent: the bytes of output before the last ping.
     :ivar confirmed: the bytes of output that the client has received.
     :ivar is_congested: whether the watches must skip states.
-    :ivar has_reserve: whether no ping was due since the congestion began. Until then, a write is
-        still preceded by all its changes, so that one large change delays no fast client's write.
+    :ivar has_reserve: whether the connection was not congested before its last ping. While that is
+        true, all changes still precede the response to a write, so that one large change delays no
+        fast client's write.
     """
 
     __slots__ = (
@@ -156,9 +158,12 @@ class FlowControl:
         while confirmed in pings:
             del pings[next(iter(pings))]
         self._period = min(self._period, delay + QUEUE_SECONDS)
-        # A punctual pong shows that the line carries all that was in flight. Without counting that,
-        # the stride of a distant client would grow by only a few per cent at each pong.
-        covered = in_flight if delay <= self._period else confirmed - self.confirmed
+        if delay <= self._period:
+            # The line has carried all that was in flight in time. If only the newly confirmed bytes
+            # counted, the stride of a distant client would grow by a few per cent at each pong.
+            covered = in_flight
+        else:
+            covered = confirmed - self.confirmed
         if covered:
             growth = self._period / max(delay, self._period / MAX_GROWTH)
             self._stride = round(covered * growth)
@@ -171,16 +176,16 @@ class FlowControl:
         is_late = len(self._pings) >= 2 or self.sent - self.confirmed > 2 * self._stride
         self.is_congested = is_late and self._has_responded
 
-    def note_upload(self, *, is_new: bool) -> bool:
-        """Record that a read has ended inside a message, behind which the client's pongs may wait.
+    def note_upload(self, *, has_just_begun: bool) -> bool:
+        """Record that a message is arriving or waits to be parsed, so pongs may be behind it.
 
-        :param is_new: whether the previous read had ended between two messages.
+        :param has_just_begun: whether the previous read had ended between two messages.
         :return: whether to send the waiting changes without a pong. That is true only at intervals,
             because the line to the client may be slow as well.
         """
         now = self._seconds()
-        is_due = not is_new and now >= self._upload_due_at
-        if is_new or is_due:
+        is_due = not has_just_begun and now >= self._upload_due_at
+        if has_just_begun or is_due:
             self._upload_due_at = now + UPLOAD_SECONDS
         if is_due:
             self._spared_until = now + LATE_SECONDS

@@ -177,7 +177,7 @@ class KeyTopic(Topic):
     def __init__(self, sessions: Sessions) -> None:
         super().__init__(sessions)
         self.changes: dict[bytes, tuple[int, LogEntry]] = {}
-        # The last result of ``keys_since``, after the sequence numbers that it lies between.
+        # The range of sequence numbers of the last call of ``keys_since``, and its result.
         self._listed: tuple[tuple[int, int], dict[bytes, bool]] | None = None
 
     def since(self, known: int) -> Iterator[LogEntry]:

@@ -41,13 +41,14 @@ from nuntwist.watches.notifications import Notifications
 from nuntwist.watches.query_reruns import Reruns
 from nuntwist.watches.resume import STEP_KEYS, Keys
 
-CHUNK: Final = 32 << 10
-"""The bytes of changes of live queries after which a message ends."""
+WINDOW_BYTES: Final = 32 << 10
+"""A message takes no further changes of live queries beyond this many bytes. A longer initial
+result is not sent as one shared message."""
 STEP_BYTES: Final = 24 << 10
 """A step sends chunks until it has handled this many bytes: the encoded size of each chunk that it
 builds, and the compressed size of each cached one."""
 SHORT_REST: Final = 1 << 10
-"""If the last changes have fewer bytes, they are sent with the position, and not as a chunk."""
+"""If the last changes have fewer bytes, they go into the last message, and are not cached."""
 LAST_KEYS: Final = 2_500
 LAST_BYTES: Final = 4 << 20
 """The maximum number of keys (``LAST_KEYS``) and bytes (``LAST_BYTES``) in a backlog that is sent
@@ -198,7 +199,7 @@ class CatchUp:
             return False
         if topic.match():
             self._notifications.refresh(topic)
-        entries = topic.window.encoded_entries(CHUNK)
+        entries = topic.window.encoded_entries(WINDOW_BYTES)
         if entries is None:
             return False
         text = self._notifications.changes(
@@ -232,7 +233,7 @@ class CatchUp:
         if (behind := self.sessions.get(session)) is not None and behind.is_for(session):
             self._collect_all_keys(session, behind)
 
-    def skip_pongs(self, session: Session) -> None:
+    def send_without_pong(self, session: Session) -> None:
         """If a session's changes wait for a pong, send them without it."""
         if (behind := self.sessions.get(session)) is not None:
             self._stop_waiting(session, behind)
@@ -495,7 +496,7 @@ class CatchUp:
         entries = self._send_chunks(session, behind)
         windows: list[bytes] = []
         size = 0
-        while behind.windows and not behind.keys and size <= CHUNK:
+        while behind.windows and not behind.keys and size <= WINDOW_BYTES:
             windows.append(behind.windows.popleft())
             size += len(windows[-1])
         if windows:

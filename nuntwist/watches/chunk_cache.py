@@ -152,8 +152,9 @@ class ChunkCache(NodePart):
     def shown(self, scope: ReadScope, keys: list[bytes]) -> list[bytes]:
         """Return the keys that a session may be sent, of those that its patterns have matched.
 
-        That match is a visitor's authorization, so it is never shared. The caller must change
-        neither list afterwards.
+        Only the policy's check is shared, among scopes with the same fingerprint (database and
+        rights). Each session matches its own patterns, because for a visitor that match is the
+        authorization. The caller must change neither list afterwards.
         """
         if len(keys) < MIN_SHARED_CHECK:
             return [key for key in keys if scope.shows(key, False)]

@@ -30,7 +30,7 @@ def arrive(site: Site, query: dict[str, Any]) -> list[Any]:
     return page.messages()
 
 
-@pytest.mark.parametrize("size", [1, catch_up.CHUNK])
+@pytest.mark.parametrize("size", [1, catch_up.WINDOW_BYTES])
 @pytest.mark.parametrize("query", [TOP, {"pattern": "cards/*", "count": True}])
 def test_later_clients_get_the_same_messages_as_the_first(query: dict[str, Any], size: int) -> None:
     site = Site(RULES)

@@ -90,6 +90,15 @@ def test_a_second_page_loads_without_encoding_or_checking_a_key(
     assert (counters.chunk_cache_hits, counters.chunk_cache_misses) == (chunks, chunks)
 
 
+def test_pages_that_load_in_several_batches_share_most_chunks(encode: Mock) -> None:
+    site = Site(RULES)
+    for batch in range(10):
+        write(site, {f"rows/{batch}-{number:03}": "x" * 50 for number in range(500)})
+    for number in range(5):
+        assert len(seen(watcher(site, f"user{number}"))) == 5_000
+    assert encode.call_count < 1.5 * 5_000
+
+
 def test_chunks_have_4_to_32_kib(site: Site) -> None:
     page = site.visitor("ann")
     page.send('{"id": 1, "method": "watch", "params": {"patterns": ["rows/*"]}}')

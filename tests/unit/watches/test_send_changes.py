@@ -17,7 +17,7 @@ from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.sessions.cpu_usage import level_above_now
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.testing import MemoryNode, PageConnection
-from nuntwist.watches import catch_up, send_changes
+from nuntwist.watches import catch_up, chunk_cache, send_changes
 from nuntwist.watches.notifications import Notifications
 from tests.support.memory_nodes.busy_node import MS, BusyClock, Caller, call, run, send, visitor_at
 from tests.support.memory_nodes.rules import BOARDS, Site
@@ -261,7 +261,9 @@ def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
         monkeypatch.setattr(send_changes, name, value)
     monkeypatch.setattr(window, "SPARE_NAMES", 0)
     monkeypatch.setattr(window, "SPARE_ITEMS", 0)
-    monkeypatch.setattr(catch_up, "CHUNK", 100)
+    monkeypatch.setattr(catch_up, "WINDOW_BYTES", 100)
+    monkeypatch.setattr(catch_up, "STEP_BYTES", 100)
+    monkeypatch.setattr(chunk_cache, "MAX_CHUNK", 100)
     hall.clock.charge(monkeypatch, Delivery, "send_event", lambda *_: rng.uniform(0, 3 * MS))
     queries = [TOP, {"pattern": "cards/*", "limit": 4}, {"pattern": "cards/*", "count": True}]
     pages = [Windows(hall.page()) for _ in range(8)]
