@@ -307,10 +307,12 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             return
         if data[:2] == COUNTED_PONG_HEAD and not (data := self._skip_pongs(data)):
             return
+        session = self.session
+        if session.output.congested:
+            self._note_congested_input(session, len(data))
         if self._pending:
             data = self._pending + data
             self._pending = b""
-        session = self.session
         if self._is_feeding:
             self._pending = data
             self.transport.pauseProducing()
@@ -349,7 +351,6 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             return
         if self._is_json and self.factory.reports_progress:
             self._report_progress(self.session)
-        self._note_upload(self.session)
         self._track_input(len(self._pending) + self._buffered(), self._has_ended)
         self._has_ended = False
         if self.inside_message:
@@ -360,10 +361,10 @@ class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[mi
             limit = announced if is_known else self.maxMessagePayloadSize
             self._policy.large_requests.track(self, received, announced, limit)
 
-    def _note_upload(self, session: Session) -> None:
+    def _note_congested_input(self, session: Session, size: int) -> None:
         """Keep a page's watches going while its pongs wait behind the messages that it sends."""
         flow = session.output.flow
-        if flow is not None and flow.note_upload(has_just_begun=not self._has_partial):
+        if flow is not None and flow.note_input(size):
             self.factory.pipeline.changes.catch_up.send_without_pong(session)
 
     def _report_progress(self, session: Session) -> None:

@@ -18,7 +18,7 @@ Invariants:
 - A congested connection has an unanswered ping, whose pong can end the congestion, so no timer is
   needed. That is why only the bytes before the last ping count as unconfirmed.
 - A missing pong proves nothing while the node does not read the connection, which callers check.
-  Nor does it while a long message is arriving; see :meth:`FlowControl.note_upload`.
+  Nor does it while the client uploads; see :meth:`FlowControl.note_input`.
 - A client that has never responded is never congested, so only its full socket slows it.
 """
 
@@ -38,7 +38,7 @@ MAX_ROUND_TRIP: Final = 0.7
 """The shortest round trip counts as at most this many seconds. It may have been measured behind a
 queue, which the stride would then keep."""
 MAX_GROWTH: Final = 2.0
-"""A stride is at most this multiple of the bytes that were unconfirmed at the last answered ping."""
+"""A stride is at most this multiple of the bytes that the last answered ping has covered."""
 LATE_SECONDS: Final = 1.0
 """A congested visitor gets no published messages while a ping has been unanswered this long."""
 EXCESS_SECONDS: Final = 3.0
@@ -47,7 +47,9 @@ excess would fill the line for another ``LATE_SECONDS`` each time."""
 FEW_BYTES: Final = 8 << 10
 """No published message is dropped while at most this many bytes are unconfirmed."""
 UPLOAD_SECONDS: Final = 0.5
-"""While a long message is arriving, waiting changes are sent this often without a pong."""
+"""During an upload, waiting changes are sent without a pong at most this often."""
+UPLOAD_MIN_RATE: Final = 8 << 10
+"""The bytes a second that may be sent in that way even if late pongs have shrunk the stride."""
 MAX_PINGS: Final = 256
 """The maximum number of unanswered pings."""
 PAYLOAD_BYTES: Final = 16
@@ -77,10 +79,12 @@ class FlowControl:
         "_period",
         "_pinged_at",
         "_pings",
+        "_received",
         "_seconds",
         "_spared_until",
         "_stride",
-        "_upload_due_at",
+        "_waiting_from",
+        "_waiting_since",
         "_written",
         "confirmed",
         "has_reserve",
@@ -100,7 +104,11 @@ class FlowControl:
         # sent, and the bytes that were unconfirmed then.
         self._pings = {0: (self._pinged_at, 0)}
         self._dropped_at = _NEVER
-        self._upload_due_at = _NEVER
+        # The present wait for a pong: when it began, the byte count of the output that it began
+        # with, and the bytes of input since then.
+        self._waiting_since = self._pinged_at
+        self._waiting_from = 0
+        self._received = 0
         self._spared_until = _NEVER
         self.interval = PING_BYTES - self._written
         self.sent = 0
@@ -138,6 +146,8 @@ class FlowControl:
         return new_bytes >= self._stride or (new_bytes >= PING_BYTES and waited >= PING_SECONDS)
 
     def _ping(self, now: float) -> bytes:
+        if not self.is_congested:
+            self._begin_wait(now, self.sent)
         self.sent = self._written
         self._pinged_at = now
         self._pings[self.sent] = now, self.sent - self.confirmed
@@ -158,12 +168,10 @@ class FlowControl:
         while confirmed in pings:
             del pings[next(iter(pings))]
         self._period = min(self._period, delay + QUEUE_SECONDS)
-        if delay <= self._period:
-            # The line has carried all that was in flight in time. If only the newly confirmed bytes
-            # counted, the stride of a distant client would grow by a few per cent at each pong.
-            covered = in_flight
-        else:
-            covered = confirmed - self.confirmed
+        # A punctual pong covers all that was in flight. If only the newly confirmed bytes counted,
+        # as for a late one, the stride of a distant client would grow by just a few per cent.
+        is_punctual = delay <= self._period
+        covered = in_flight if is_punctual else confirmed - self.confirmed
         if covered:
             growth = self._period / max(delay, self._period / MAX_GROWTH)
             self._stride = round(covered * growth)
@@ -176,20 +184,29 @@ class FlowControl:
         is_late = len(self._pings) >= 2 or self.sent - self.confirmed > 2 * self._stride
         self.is_congested = is_late and self._has_responded
 
-    def note_upload(self, *, has_just_begun: bool) -> bool:
-        """Record that a message is arriving or waits to be parsed, so pongs may be behind it.
+    def _begin_wait(self, now: float, output_from: int) -> None:
+        self._waiting_since = now
+        self._waiting_from = output_from
+        self._received = 0
 
-        :param has_just_begun: whether the previous read had ended between two messages.
-        :return: whether to send the waiting changes without a pong. That is true only at intervals,
-            because the line to the client may be slow as well.
+    def note_input(self, size: int) -> bool:
+        """Count the input of a congested client, whose pongs may be queued behind an upload.
+
+        The line to the client may be slow as well. So the output without a pong stays within what
+        the client has sent meanwhile, and within half of the rate that the stride stands for.
+
+        :return: whether to send the waiting changes now, without a pong.
         """
+        self._received += size
         now = self._seconds()
-        is_due = not has_just_begun and now >= self._upload_due_at
-        if has_just_begun or is_due:
-            self._upload_due_at = now + UPLOAD_SECONDS
-        if is_due:
-            self._spared_until = now + LATE_SECONDS
-        return is_due
+        waited = now - self._waiting_since
+        rate = max(self._stride / self._period / 2, UPLOAD_MIN_RATE)
+        allowance = min(self._received, rate * waited)
+        if waited < UPLOAD_SECONDS or self._written - self._waiting_from > allowance:
+            return False
+        self._begin_wait(now, self._written)
+        self._spared_until = now + LATE_SECONDS
+        return True
 
     def drop_message(self) -> bool:
         """Decide whether a published message for a visitor is dropped."""

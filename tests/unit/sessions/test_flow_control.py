@@ -13,7 +13,13 @@ from unittest.mock import Mock
 import pytest
 
 from nuntwist import testing
-from nuntwist.sessions.flow_control import MAX_PINGS, PING_BYTES, QUEUE_SECONDS, FlowControl
+from nuntwist.sessions.flow_control import (
+    MAX_PINGS,
+    PING_BYTES,
+    QUEUE_SECONDS,
+    UPLOAD_SECONDS,
+    FlowControl,
+)
 from nuntwist.sessions.input import Reason
 from nuntwist.sessions.output import BEHIND, Output
 from nuntwist.testing import PageConnection, client_frame, split_frames
@@ -220,40 +226,56 @@ def upload(board: Board, size: int) -> Iterator[None]:
     board.page.answered_pings = "none"
     unsent = b""
     while True:
-        if len(unsent) <= SLOW // 20:
+        while len(unsent) < SLOW // 20:
             unsent += frame
         board.page.connection.deliver(unsent[: SLOW // 20])
         unsent = unsent[SLOW // 20 :]
         yield None
 
 
-@pytest.mark.parametrize("size", [190_000, 20_000])
+@pytest.mark.parametrize("size", [190_000, 20_000, 300])
 def test_watches_and_messages_go_on_while_pongs_wait_behind_an_upload(size: int) -> None:
     board = Board(FAST, watch="key")
     board.page.request("watch", patterns=["board/cursor"])
-    board.run(1.0, board.change)
+    board.run(1.0, lambda: board.change(2_000))
     uploading = upload(board, size)
-    assert board.run(10.0, lambda: (next(uploading), board.change(), board.publish())) < 0.8
+
+    def act() -> None:
+        next(uploading)
+        board.change(2_000)
+        board.publish(500)
+
+    assert board.run(10.0, act) < 0.8
     assert board.counters.congestion_waits > 10
     assert board.counters.messages_dropped == 0
+
+
+@pytest.mark.parametrize(("rate", "size"), [(SLOW, 150_000), (SLOW // 4, 30_000)])
+def test_an_upload_does_not_flood_a_line_that_is_slow_in_both_directions(
+    rate: float, size: int
+) -> None:
+    board = Board(rate, watch="key")
+    board.run(15.0, lambda: board.change(size), per_second=4)
+    uploading = upload(board, 190_000)
+    board.run(15.0, lambda: (next(uploading), board.change(size)))
+    board.page.changes.clear()
+    board.clock.advance(30.0)
+    assert len(board.page.changes) <= 1
 
 
 def test_a_change_that_waits_when_an_upload_begins_is_sent() -> None:
     board = Board(FAST, watch="key")
     board.congest()
-    board.run(1.0, upload(board, 190_000).__next__)
+    board.run(1.5, upload(board, 190_000).__next__)
     assert board.page.shown["board/0"] == board.site.value("board/0")
 
 
-def test_short_messages_in_two_packets_do_not_count_as_an_upload() -> None:
+def test_a_few_short_requests_do_not_count_as_an_upload() -> None:
     board = Board(FAST)
     board.congest()
-    request = {"id": 1, "method": "get", "params": {"key": "board/none"}}
-    frame = client_frame(json.dumps(request).encode())
 
     def act() -> None:
-        board.page.connection.deliver(frame[:20])
-        board.page.connection.deliver(frame[20:])
+        board.page.request("get", key="board/none")
         board.change()
 
     assert board.run(3.0, act) > 3.0
@@ -610,6 +632,16 @@ def test_no_message_is_dropped_while_few_bytes_are_unconfirmed() -> None:
     assert (line.flow.is_congested, line.flow.drop_message()) == (True, False)
     line.write(1_024)
     assert line.flow.drop_message()
+
+
+def test_a_pong_that_has_waited_behind_one_upload_does_not_freeze_the_next() -> None:
+    line = Line()
+    line.write(PING_BYTES)
+    line.now += 16.0
+    line.respond()
+    line.write(2_000)
+    line.now += UPLOAD_SECONDS
+    assert (line.output.congested, line.flow.note_input(25_000)) == (True, True)
 
 
 def test_the_unanswered_pings_are_limited_and_the_rest_is_confirmed_later() -> None:
