@@ -170,6 +170,7 @@ class Subscriptions:
         self._ended_in_turn = 0
         self._partial_lengths: dict[tuple[StoredDatabase, str], dict[int, int]] = {}
         self.total = 0
+        self._queued = 0  # The part of the total that holds the changes which catch-ups will send.
         self.count = 0
         self.watchers = 0  # The number of sessions that have a subscription.
         self._has_logged_limit = False
@@ -541,6 +542,11 @@ class Subscriptions:
         else:
             self._holders.pop(session, None)
 
+    def charge_queue(self, session: Session, size: int) -> None:
+        """Like :meth:`charge`, for the changes that wait in a session's catch-up."""
+        self._queued += size
+        self.charge(session, size)
+
     @contextmanager
     def adding(
         self, session: Session, database: StoredDatabase, names: list[bytes]
@@ -564,7 +570,8 @@ class Subscriptions:
 
     def _find_room(self, session: Session, added: int) -> bool:
         """Return whether the bytes that a session has added fit, perhaps after closing others."""
-        admitted = self.limit * ADMITTED_PERCENT // 100
+        # A refusal is final for the client, so the queues of a short burst must not cause one.
+        admitted = self.limit * ADMITTED_PERCENT // 100 + self._queued
         if added <= 0 or self.total <= admitted:
             return True
         if self._seconds() >= self._refused_until:

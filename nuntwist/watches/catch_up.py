@@ -332,7 +332,7 @@ class CatchUp:
         size = _memory_of(list(filterfalse(behind.keys.__contains__, keys)))
         behind.keys.update(keys)
         behind.size += size
-        self._subscriptions.charge(session, size)
+        self._subscriptions.charge_queue(session, size)
 
     def _remove(self, session: Session, behind: _Behind, keys: list[bytes]) -> None:
         queue = behind.keys
@@ -372,7 +372,7 @@ class CatchUp:
                 behind.windows.append(text)
                 size += len(text)
                 behind.size += len(text)
-                self._subscriptions.charge(session, len(text))
+                self._subscriptions.charge_queue(session, len(text))
             is_full = len(behind.keys) > LAST_KEYS or size > MAX_UNSENT_QUERY_BYTES
             has_room = not is_full and scheduler.seconds() <= deadline
         return True
@@ -542,7 +542,7 @@ class CatchUp:
 
     def _release(self, session: Session, behind: _Behind, size: int) -> None:
         behind.size -= size
-        self._subscriptions.charge(session, -size)
+        self._subscriptions.charge_queue(session, -size)
 
     def _end(self, session: Session, behind: _Behind, is_complete: bool) -> None:
         if self.sessions.get(session) is behind:

@@ -193,6 +193,22 @@ def test_the_cache_stays_within_its_limit(limit: int) -> None:
         assert limit / 4 <= site.node.node.pipeline.changes.chunks.size <= limit
 
 
+def test_the_queues_of_a_burst_refuse_no_watch_and_are_released() -> None:
+    site = Site(RULES, MemoryNode(limits=Limits(watch_total=95_000)))
+    subscriptions = site.node.node.pipeline.subscriptions
+    slow_readers = [watcher(site, name) for name in ("ann", "bob")]
+    for page in slow_readers:
+        page.protocol.pauseProducing()
+    write(site, ROWS)
+    assert subscriptions.total > 0.9 * subscriptions.limit
+    assert seen(watcher(site, "cleo")) == ROWS
+    for page in slow_readers:
+        resume_reading(page)
+        assert seen(page) == ROWS
+    long_keys = [f"rows/{number}{'x' * 4_000}" for number in range(20)]
+    assert site.visitor("dan").call("watch", patterns=long_keys)["data"]["kind"] == "too_large"
+
+
 def test_a_busy_cache_is_emptied_within_a_minute(site: Site) -> None:
     counters = site.node.node.counters
     watcher(site, "ann").close()
