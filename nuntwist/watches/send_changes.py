@@ -83,6 +83,9 @@ this have changed on the node, :mod:`nuntwist.watches.catch_up` serves the sessi
 SHARED_MESSAGES: Final = 4
 """When a watch has more than ``LARGE_TOPIC`` watchers, building this many distinct messages per
 ``SLICE`` sessions counts as shared work, and is not charged to any session."""
+SHARED_SECONDS: Final = 0.015
+"""Once a step has spent this long on building messages, no further one counts as shared work. Long
+messages would otherwise delay other clients, while catch-up shares their encoding too."""
 PRIVATE_FRACTION: Final = 0.25
 PRIVATE_BURST: Final = 0.01
 """Limits on the work that deliveries do for individual sessions: the long-term fraction of CPU time
@@ -376,7 +379,7 @@ class ChangeSender:
         is_only_source = self._tracker.scheduled == 1
         alike = dict[object, _Message]()
         floor = topic.floor
-        deadline = began + scheduler.turn_seconds
+        building_seconds = 0.0
         for session in sessions:
             known = session.watches.known
             if known >= sequence or session not in watching:
@@ -393,22 +396,22 @@ class ChangeSender:
                 if (message := alike.get(signature)) is not None:
                     message.sessions.append(session)
                     continue
-                is_shared = is_large and len(messages) < SHARED_MESSAGES
-                message = self._message_for(session, messages, False, is_shared)
+                has_room = len(messages) < SHARED_MESSAGES and building_seconds < SHARED_SECONDS
+                message = self._message_for(session, messages, False, is_large and has_room)
             if message is None:
                 self.catch_up.fall_behind(session, topic if isinstance(topic, KeyTopic) else None)
             else:
                 if not message.sessions:
                     # The step forgets its messages at its end. If building one could end it, a long
                     # message would be built again for each session.
-                    deadline += message.cost
+                    building_seconds += message.cost
                 message.sessions.append(session)
                 if signature is not None:
                     alike[signature] = message
                 # Building the message may have refreshed the live query, and so changed the
                 # sequence number at which its undelivered changes begin.
                 floor = topic.floor
-            if scheduler.seconds() > deadline:
+            if scheduler.seconds() - building_seconds > began + scheduler.turn_seconds:
                 visited = sessions.index(session) + 1
                 break
         for message in filter(None, messages.values()):

@@ -94,6 +94,21 @@ def test_a_message_that_outlasts_a_step_is_not_built_again_for_each_watcher(
     assert builds.call_count == 3
 
 
+def test_a_step_builds_few_long_messages(hall: Hall, monkeypatch: pytest.MonkeyPatch) -> None:
+    own_keys = [f"own/{number}" for number in range(100)]
+    crowd = [hall.page(patterns=["cards/*", key]) for key in own_keys]
+    hall.clock.charge(monkeypatch, Notifications, "changes", lambda *_: 20 * MS)
+    operations = [{"key": key, "value": 1} for key in ("cards/1", *own_keys)]
+    send(hall.site.back_end, "transaction", operations=operations)
+    began = hall.clock.now
+    hall.node.node.pipeline.batches.commit()
+    hall.node.node.pipeline.changes.run_passes()
+    assert hall.clock.now - began < 50 * MS
+    monkeypatch.undo()
+    hall.clock.advance(2.0)
+    assert all(len(page.changes()) == 2 for page in crowd)
+
+
 def test_a_pause_does_not_end_early_while_its_messages_wait_for_a_commit(hall: Hall) -> None:
     journal: Any = SimpleNamespace(index=2, visible=1)
     ended = []
