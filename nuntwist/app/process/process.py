@@ -68,6 +68,7 @@ class AppProcess(ChildProcess):
     :param on_exit: is called with this object, and a description of its end for the server log.
     :ivar executions: the tasks whose threads have not returned, by the number of their run.
     :ivar has_loaded: whether the process has imported the application.
+    :ivar has_exited: whether the process has exited, although its last output may be unread.
     :ivar is_retired: whether the process is to be replaced.
     :ivar is_exclusive: whether it exists for one task that runs alone.
     """
@@ -84,6 +85,7 @@ class AppProcess(ChildProcess):
         super().__init__(reactor, clock)
         self.executions: dict[int, Execution] = {}
         self.has_loaded = False
+        self.has_exited = False
         self.is_retired = False
         self.is_exclusive = False
         self._on_change = on_change
@@ -93,7 +95,6 @@ class AppProcess(ChildProcess):
         self._numbers = count()
         self._sources: Sources = ()
         self._group = 0
-        self._has_exited = False
 
     def spawn(self, plan: AppProcessPlan) -> None:
         """Start the process; raise OSError if that fails."""
@@ -110,7 +111,7 @@ class AppProcess(ChildProcess):
     @property
     def responds(self) -> bool:
         """Whether the process would start a task without delay."""
-        is_ending = self.was_stopped or self._has_exited
+        is_ending = self.was_stopped or self.has_exited
         return self.has_loaded and not is_ending and self._watchdog.silence < BUSY_SECONDS
 
     @property
@@ -207,7 +208,7 @@ class AppProcess(ChildProcess):
             self._kill()
 
     def processExited(self, reason: Failure) -> None:
-        self._has_exited = True
+        self.has_exited = True
         if self._group:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._group, signal.SIGKILL)

@@ -69,14 +69,19 @@ class AppSupervisor(Executor):
 
     # -- tasks ---------------------------------------------------------------------------------
 
-    def _current(self) -> AppProcess | None:
-        """Return the process that takes new runs; None if they must wait."""
+    def _newest_usable(self) -> AppProcess | None:
+        """Return the newest process that can take runs, even if it is busy; None if none can."""
         for process in reversed(self._processes):
             if process.is_exclusive or process.was_stopped or process.is_stuck:
                 continue
             if process.has_loaded:
-                return process if process.responds else None
+                return None if process.has_exited else process
         return None
+
+    def _current(self) -> AppProcess | None:
+        """Return the process that takes new runs; None if they must wait."""
+        process = self._newest_usable()
+        return process if process is not None and process.responds else None
 
     def is_ready(self) -> bool:
         """Whether there is a process in which tasks can start."""
@@ -88,7 +93,8 @@ class AppSupervisor(Executor):
             execution.is_waiting = True
             self._suspect = execution
             self._review()
-        elif (process := self._current()) is not None:
+        elif (process := self._newest_usable()) is not None:
+            # The process may have become busy while the start of a job was being committed.
             process.run(execution)
         else:
             raise NotStarted(NOT_RUNNING)

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.app.execution.executor import Execution, NotStarted, ProcessCrashed, Task
 from nuntwist.app.process.messages import LENGTH_BYTES, AppProcessPlan, encode
-from nuntwist.app.process.process import SILENT_SECONDS
+from nuntwist.app.process.process import BUSY_SECONDS, SILENT_SECONDS
 from nuntwist.app.process.supervisor import AppSupervisor
 from nuntwist.base.metrics import Counters
 
@@ -116,6 +116,18 @@ def test_repeated_timeouts_end_no_other_run_and_leave_no_threads() -> None:
         host.advance()
         assert (host.outcomes, len(host.supervisor.abandoned)) == ({"short": "done"}, 1)
     assert first in host.children
+
+
+def test_a_job_that_was_admitted_starts_in_a_process_that_has_become_busy() -> None:
+    host = Host()
+    child = host.load()
+    assert host.supervisor.may_start("job admitted")
+    child.responds = False
+    host.advance(BUSY_SECONDS + 1)
+    assert not host.supervisor.may_start("job other")
+    host.start("admitted")
+    child.finish("admitted")
+    assert host.outcomes == {"admitted": "done"}
 
 
 def test_a_stuck_process_is_replaced_and_is_killed_only_at_a_timeout() -> None:
