@@ -22,8 +22,9 @@ used, because importing the server code is slow. Read this module first, then th
 - ``oplog/`` reads and repairs the operation log in a data directory.
 - ``declare`` tells a node whether its data directory is a copy, or was moved.
 - ``accept_loss`` lets a replica set continue after PostgreSQL has lost writes.
-- ``offline_restore`` runs a private node for a restore into a stopped one, and
-  ``plugin_storage`` reads the snapshots of a plugin without a node.
+- ``offline_restore`` runs a private node for a restore into a stopped one, ``used_storage``
+  keeps a restore away from the snapshots of other nodes, and ``plugin_storage`` reads the snapshots
+  of a plugin without a node.
 
 ``classic_client`` sends classic commands to a node over HTTP, or over the WebSocket of
 ``node_connection``. ``output`` does all printing.

@@ -22,6 +22,7 @@ import msgspec
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.cli.archive_files import (
     STANDARD,
+    reading,
 )
 from nuntwist.cli.classic_client import (
     RemoteNode,
@@ -127,6 +128,18 @@ def verify(archive: IO[bytes], file: str, names: list[str]) -> Contents:
         held = ", ".join(contents.counts)
         raise CliError(f"The backup has no database {unknown[0]}; it has {held}.")
     return contents
+
+
+def time_of_backup(file: str) -> str:
+    """Return when a backup was made, in ISO 8601. Only its beginning is read and verified."""
+    contents = Contents(file)
+    with reading(file) as archive:
+        while contents.head is None:
+            if data := archive.read(PIECE):
+                contents.feed(data)
+            else:
+                contents.finish()
+    return contents.head.made
 
 
 def print_summary(file: str, what: str, size: int, began: float) -> None:

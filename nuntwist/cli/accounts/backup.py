@@ -28,6 +28,11 @@ from nuntwist.cli.archive_files import STANDARD, file_errors, reading, scratch_d
 from nuntwist.cli.output import CliError, printable, say, shown
 from nuntwist.storage.data_directory import flush_to_disk, sync_directory
 
+SAME_SECRET: Final = (
+    "The accounts keep their secret, so this server can sign in as any user of the original; for a"
+    " test server, follow docs/operations/staging.md instead."
+)
+"""What each restore of accounts prints, unless it makes a copy."""
 _CHUNK_BYTES: Final = 1 << 20
 _DAMAGE: Final = (BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError)
 """What ``zipfile`` raises for a damaged file, depending on where the damage is."""
@@ -82,8 +87,13 @@ def restore(file: str) -> None:
     if isinstance(data, PostgresLocation):
         with file_errors("a temporary file"), unpacked(file) as directory:
             import_into(data, directory, may_replace=lambda: False)
-        say(f"Restored the accounts into {data}.")
-        return
+    else:
+        _restore_into_directory(file, data)
+    say(printable(f"Restored the accounts into {data}."))
+    say(SAME_SECRET)
+
+
+def _restore_into_directory(file: str, data: Path) -> None:
     with file_errors(str(data)):
         if not data.is_dir():
             data.mkdir(mode=0o700)
@@ -95,7 +105,6 @@ def restore(file: str) -> None:
             for name in DATA_FILES:
                 os.rename(Path(temporary, name), data / name)
         sync_directory(str(data))
-    say(printable(f"Restored the accounts into {data}."))
 
 
 @contextmanager

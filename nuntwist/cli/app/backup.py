@@ -27,15 +27,17 @@ from nuntwist.base.addresses import is_postgresql
 from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_postgres_extra
+from nuntwist.cli.app.copy_target import empty_directory, require_unused_target
 from nuntwist.cli.app.entrypoint import change_owner
 from nuntwist.cli.archive_files import INCOMPLETE, S3, STANDARD, file_errors, reading
-from nuntwist.cli.archive_transfer import send, verify
+from nuntwist.cli.archive_transfer import send, time_of_backup, verify
 from nuntwist.cli.backup import make_backup
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.files.backups import FileRestore
 from nuntwist.cli.offline_restore import as_owner_of, check_disk_space, data_directory, private_node
 from nuntwist.cli.output import CliError, interruptible, printable, remark, say
+from nuntwist.cli.used_storage import check_storage
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
@@ -135,8 +137,11 @@ def restore_app(
     """Replace the keys, files and accounts of nun-db serve by the backup in FOLDER.
 
     Run this with the environment of the server. A running server stops serving during the restore.
-    On a new volume, run it before the server. Tokens and users are restored too, and the rules stay
-    those of the application.
+    Tokens and users are restored too, and the rules stay those of the application.
+
+    On a new volume, run it before the server. It then refuses an S3 prefix or the location of a
+    storage plugin that has snapshots, and says whether they are newer than the backup. Without
+    --force, it makes only that check.
 
     With NUN_OPLOG=postgresql://..., this restores into an unused NUN_SET_NAME, with the rules of
     the backup, and needs neither a server nor --force.
@@ -161,19 +166,29 @@ def restore_app(
     flags = [ALLOW_MISSING] if allow_missing_files else []
     if is_copy:
         _restore_copy(node, folder, [*flags, NEW_SECRET])
-    elif force:
-        _restore_into_directory(node, folder, flags, is_named)
-    else:
+        return
+    if not is_named:
+        _check_storage(folder)
+    if not force:
         raise CliError(
             "This replaces the application's data and accounts: add --force. For a staging copy,"
             " add --copy instead."
         )
+    _restore_into_directory(node, folder, flags, is_named)
+    if (folder / ACCOUNTS).exists():
+        say(accounts.SAME_SECRET)
+
+
+def _check_storage(folder: Path) -> None:
+    """Refuse a restore that would replace the snapshots of another data directory."""
+    data = data_directory()
+    with file_errors(str(data)):
+        # A running node has taken over its storage already.
+        if not is_lock_held(data / LOCK_NAME):
+            check_storage(time_of_backup(str(folder / ARCHIVE)), **as_owner_of(data))
 
 
 def _restore_copy(node: RemoteNode, folder: Path, flags: list[str]) -> None:
-    # This loads Twisted, for which a backup or a restore beside a running node has no memory.
-    from nuntwist.cli.app.copy_target import empty_directory, require_unused_target
-
     data = data_directory(must_exist=False)
     with file_errors(str(data)):
         require_unused_target(data)

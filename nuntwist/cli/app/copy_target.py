@@ -3,26 +3,15 @@
 from __future__ import annotations
 
 import os
-import random
 import shutil
-import tempfile
-from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from twisted.internet.defer import execute
-
-from nuntwist.base.log_entry import ADMIN_ID
 from nuntwist.cli.accounts.store import served_directory
-from nuntwist.cli.archive_files import scratch_directory
 from nuntwist.cli.output import CliError, printable
-from nuntwist.cli.plugin_storage import open_plugin_storage
-from nuntwist.config import NodeConfig, make_config
-from nuntwist.plugin_arguments.storage_setup import StorageSetup
+from nuntwist.cli.used_storage import describe_storage, time_of_snapshots
+from nuntwist.config import make_config
 from nuntwist.programs.serve.restore_request import RestoreRequest
-from nuntwist.storage.data_directory import MemoryFiles
-from nuntwist.storage.snapshots.stores.kinds import BUILT_IN_STORAGES, S3, make_copy
 
 _OF_FILE_SYSTEM: Final = "lost+found"
 
@@ -48,10 +37,9 @@ def require_unused_storage() -> None:
     :raise NodeError: if it would, or if that cannot be found out.
     """
     config = make_config({"app": os.curdir}, os.environ)
-    if config.write_strategy == S3 and _ids_in_bucket(config) - {ADMIN_ID}:
-        raise _in_use(f"the prefix {config.s3_prefix} has snapshots", "NUN_S3_PREFIX")
-    if config.write_strategy not in BUILT_IN_STORAGES and _ids_in_plugin(config) - {ADMIN_ID}:
-        raise _in_use(f"the storage {config.write_strategy} has snapshots", "location there")
+    if time_of_snapshots(config) is not None:
+        place, setting = describe_storage(config)
+        raise _in_use(f"{place} has snapshots", setting)
 
 
 def empty_directory(directory: Path) -> None:
@@ -67,22 +55,6 @@ def _contents(directory: Path) -> list[Path]:
     if not directory.exists():
         return []
     return [path for path in directory.iterdir() if path.name != _OF_FILE_SYSTEM]
-
-
-def _ids_in_bucket(config: NodeConfig) -> set[int]:
-    setup = StorageSetup(config, MemoryFiles(), in_thread=execute, is_new=False)
-    with closing(make_copy(setup)) as copy:
-        return copy.uploaded_ids()
-
-
-def _ids_in_plugin(config: NodeConfig) -> set[int]:
-    node_id = random.SystemRandom().randrange(1, 1 << 64)
-    # The plugin may create files in the data directory, which must stay empty.
-    with (
-        tempfile.TemporaryDirectory(dir=scratch_directory()) as directory,
-        open_plugin_storage(replace(config, dbs_dir=directory), node_id) as storage,
-    ):
-        return set(storage.held)
 
 
 def _in_use(finding: str, setting: str) -> CliError:

@@ -80,6 +80,8 @@ def restore_into_postgres(
                 stored_set.finish_restore()
         except NodeError as error:
             raise CliError(f"{str(error).rstrip('.')}. {_UNFINISHED}") from None
+    if location is not None and not is_copy:
+        say(accounts.SAME_SECRET)
     say(f"Start the instances with NUN_SET_NAME={config.set_name}, and then run nun-db apply.")
 
 

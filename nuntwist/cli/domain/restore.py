@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -14,15 +15,30 @@ from pathlib import Path
 from typing import Final
 
 import click
+from dotenv import set_key
 
+from nuntwist.cli.accounts.backup import SAME_SECRET
 from nuntwist.cli.accounts.extra import require_extra
+from nuntwist.cli.archive_files import file_errors
+from nuntwist.cli.archive_transfer import time_of_backup
 from nuntwist.cli.output import CliError, printable, say
+from nuntwist.cli.python_client import client_errors
+from nuntwist.cli.used_storage import check_storage
+from nuntwist.client.env_file import read_variables
 
 SETTINGS: Final = Path("/etc/nuntwist/nuntwist.env")
 ACCOUNTS_DATA: Final = Path("/var/lib/private/accounts")
 NODE_DIRECTORY: Final = Path("/var/lib/nuntwist")
 _NUN_DB: Final = (sys.executable, "-P", "-m", "nuntwist.cli")
-_USER: Final = f"u nuntwist - - {NODE_DIRECTORY}"
+_ARCHIVED_SETTINGS: Final = "etc/nuntwist/nuntwist.env"
+_USER: Final = "nuntwist"
+
+
+def _assignment(text: str) -> tuple[str, str]:
+    match = re.fullmatch(r"([A-Za-z_][A-Za-z0-9_]*)=(.*)", text)
+    if match is None:
+        raise click.BadParameter("it must be NAME=VALUE, such as NUN_S3_PREFIX=nundb/two")
+    return match[1], match[2]
 
 
 @click.command("restore-server")
@@ -32,13 +48,28 @@ _USER: Final = f"u nuntwist - - {NODE_DIRECTORY}"
 )
 @click.option("--force", is_flag=True, help="Replace the settings and the data of this server")
 @click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
+@click.option(
+    "--set",
+    "assignments",
+    metavar="NAME=VALUE",
+    type=_assignment,
+    multiple=True,
+    help="Change a restored setting of the node, such as NUN_S3_PREFIX",
+)
 def restore_server(
-    folder: Path, date: datetime | None, force: bool, allow_missing_files: bool
+    folder: Path,
+    date: datetime | None,
+    force: bool,
+    allow_missing_files: bool,
+    assignments: tuple[tuple[str, str], ...],
 ) -> None:
     """Restore the settings, release, data, files and accounts of a server, and start it.
 
     FOLDER holds the directories nuntwist-backups, settings-backups and accounts-backups of a server
     that was set up with nun-db domain. Run this as root, with Caddy installed.
+
+    The command refuses an S3 prefix or the location of a storage plugin that has the snapshots of
+    another server. Choose a new one with --set.
     """
     if os.geteuid() != 0 or shutil.which("caddy") is None:
         raise CliError("Run this as root, on a machine that has Caddy.")
@@ -61,11 +92,15 @@ def restore_server(
         options.append("--allow-missing-files")
     else:
         _run(*_NUN_DB, "restore", "--check", data)
+    # The check runs as this user, and tar later finds owners by their names.
+    _run("systemd-sysusers", "--inline", f"u {_USER} - - {NODE_DIRECTORY}")
+    changes = dict(assignments)
+    _check_storage(data, _archived_variables(settings) | changes)
 
     try:
         # Visitors must not reach a node without its data, or be signed out by empty accounts.
         _run("systemctl", "disable", "--quiet", "--now", "caddy")
-        _restore_installation(settings)
+        _restore_installation(settings, changes)
         if accounts is not None:
             _run("systemctl", "stop", "accounts")
         _run("systemctl", "restart", "nuntwist")
@@ -78,6 +113,8 @@ def restore_server(
         _run("sync", "--file-system", "/etc")
     except CliError as error:
         raise CliError(f"{error} The site is offline until you repeat this with --force.") from None
+    if accounts is not None:
+        say(SAME_SECRET)
     say(printable(f"The server runs with the backup {data.stem}."))
 
 
@@ -88,10 +125,36 @@ def _newest(directory: Path, pattern: str) -> Path:
     return backup
 
 
-def _restore_installation(archive: Path) -> None:
-    # tar finds owners by their names, so the user must exist first.
-    _run("systemd-sysusers", "--inline", _USER)
+def _archived_variables(archive: Path) -> dict[str, str]:
+    """Return the settings of the node that a backup of the settings has."""
+    with tempfile.TemporaryDirectory() as directory, client_errors():
+        _run("tar", "--extract", "--directory", directory, "--file", archive, _ARCHIVED_SETTINGS)
+        return read_variables(Path(directory, _ARCHIVED_SETTINGS))
+
+
+def _check_storage(data: Path, variables: dict[str, str]) -> None:
+    """Refuse settings with which the node would replace the snapshots of another server."""
+    # This command may have been started with the settings that it is about to replace.
+    inherited = {name: text for name, text in os.environ.items() if not name.startswith("NUN_")}
+    of_unit = {"HOME": str(NODE_DIRECTORY), "NUN_DBS_DIR": str(NODE_DIRECTORY)}
+    backup_time = time_of_backup(str(data))
+    try:
+        check_storage(
+            backup_time,
+            env=inherited | of_unit | variables,
+            cwd=NODE_DIRECTORY if NODE_DIRECTORY.is_dir() else "/",
+            user=_USER,
+            group=_USER,
+        )
+    except CliError as error:
+        raise CliError(f"{error} To change a setting, add --set NAME=VALUE.") from None
+
+
+def _restore_installation(archive: Path, changes: dict[str, str]) -> None:
     _run("tar", "--extract", "--directory", "/", "--file", archive)
+    with file_errors(str(SETTINGS)):
+        for name, value in changes.items():
+            set_key(SETTINGS, name, value, quote_mode="auto")
     _run("sync", "--file-system", "/etc", "/srv/app", "/usr/local/bin")
     _run("systemctl", "daemon-reload")
     _run("/usr/local/bin/activate-release", "--prepare", "current")

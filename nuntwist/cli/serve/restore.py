@@ -17,9 +17,11 @@ from typing import Final
 from nuntwist.accounts.config import PENDING
 from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts.store import served_directory
-from nuntwist.cli.app.backup import ACCOUNTS, restore_keys
+from nuntwist.cli.app.backup import ACCOUNTS, ARCHIVE, restore_keys
+from nuntwist.cli.archive_transfer import time_of_backup
 from nuntwist.cli.offline_restore import data_directory
 from nuntwist.cli.output import remark, say
+from nuntwist.cli.used_storage import refuse_used_storage
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
@@ -65,6 +67,8 @@ def _restore(request: RestoreRequest, is_served: bool) -> None:
                     say(f"the previous accounts are in {previous}")
         request.committing.unlink()
 
+    # A server that completes an interrupted restore may have other settings than the command had.
+    refuse_used_storage(time_of_backup(str(folder / ARCHIVE)))
     data_files = DiskFiles(str(data_directory()))
     if read_record(data_files) is None:
         # No node has run on this volume, so expect the application that has made the backup.

@@ -19,6 +19,7 @@ from nuntwist.client.env_file import env_file_variables
 from tests.support.documents import ROOT
 from tests.support.processes.harness import wait_until
 from tests.support.servers.debian import Machine, require_containers, wheelhouse
+from tests.support.servers.s3 import WEED
 
 ORIGIN = "https://app.example.com"
 CURL = (
@@ -58,6 +59,29 @@ os.chdir(os.environ["NUN_APP_DATA"])
 open("running", "w").close()
 while os.path.exists("running"):
     time.sleep(0.05)
+"""
+S3_SETTINGS = """
+NUN_STORAGE_STRATEGY=s3
+NUN_S3_API_URL=http://127.0.0.1:8333
+NUN_S3_BUCKET=data
+NUN_S3_PREFIX=nundb/one
+NUN_S3_KEY_ID=key
+NUN_S3_SECRET_KEY=secret
+NUN_FILES=s3://data/files
+"""
+START_S3 = """
+mkdir -p /var/lib/s3
+echo '{"identities": [{"name": "test", "actions": ["Admin"],
+    "credentials": [{"accessKey": "key", "secretKey": "secret"}]}]}' > /var/lib/s3/users.json
+systemd-run --quiet /usr/local/bin/weed server -dir=/var/lib/s3 -ip=127.0.0.1 -volume.max=100 \\
+    -master.telemetry=false -master.volumeSizeLimitMB=64 -s3 -s3.config=/var/lib/s3/users.json
+"""
+LOSE_SERVER = """
+systemctl kill --signal=KILL nuntwist
+systemctl disable --quiet --now nuntwist accounts nuntwist-backup.timer
+rm -rf /etc/nuntwist /srv/app /var/lib/nuntwist* /var/lib/private/accounts*
+rm /usr/local/bin/nun-db /etc/systemd/system/{nuntwist,accounts,settings}*.{service,timer} || true
+userdel nuntwist
 """
 
 
@@ -253,3 +277,64 @@ def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machin
         assert second.run(enabled_units) == units
         repair(second)
         check_site(second, token)
+
+
+def s3_request(method: str, path: str, options: str = "") -> str:
+    """Return the command that sends a request to the S3 server of a machine."""
+    signature = "--aws-sigv4 aws:amz:us-east-1:s3 --user key:secret"
+    curl = f"curl --silent --fail {signature} -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
+    return f"{curl} -X {method} {options} http://127.0.0.1:8333/{path}"
+
+
+@pytest.mark.campaign
+@pytest.mark.skipif(WEED is None, reason="SeaweedFS is not installed")
+def test_a_lost_server_returns_with_the_snapshots_of_its_last_day(tmp_path: Path) -> None:
+    require_containers()
+    sources = tmp_path / "sources"
+    write_sources(sources)
+    binds = {
+        "/wheels": wheelhouse(),
+        "/sources": sources,
+        "/etc/pip.conf": sources / "pip.conf",
+        "/usr/local/bin/weed": Path(str(WEED)).resolve(),
+    }
+    restore = documented("restore-server", "backups.md").strip()
+    restore_under_new_prefix = documented("--set", "backups.md").strip()
+    read_manifest = s3_request("GET", "data/nundb/one/manifest") + " | sha256sum"
+    snapshot = "nun-db --strict exec 'snapshot false $admin'"
+    with Machine(tmp_path / "machine", binds) as machine:
+        machine.run(START_S3)
+        token = install(machine)
+        wait_for(machine, s3_request("PUT", "data"))
+        wait_for(machine, s3_request("PUT", "data/probe", "--data-binary @/usr/bin/bash"))
+        machine.run(f"echo '{S3_SETTINGS}' >> /etc/nuntwist/nuntwist.env")
+        machine.run("/opt/nuntwist/bin/pip install --quiet boto3; systemctl restart nuntwist")
+        sign_in_and_write(machine)
+        machine.run(documented("settings-backups", "backups.md"))
+        machine.run(f"nun-db set -d app latest 1; {snapshot}; {LOSE_SERVER}")
+        manifest = machine.run(read_manifest)
+
+        assert "which are newer than the backup" in machine.run(restore, status=1)
+        machine.run("test ! -e /etc/nuntwist")
+        assert "can sign in as any user" in machine.run(restore_under_new_prefix)
+        machine.run(f"{snapshot}; {restore_under_new_prefix} --force")
+        # This refusal must leave the site online.
+        assert "Nothing was changed" in machine.run(f"{restore} --force", status=1)
+        check_site(machine, token)
+        assert machine.run("stat -c '%U %a' /etc/nuntwist/nuntwist.env") == "root 600"
+        assert machine.run(read_manifest) == manifest
+
+        machine.run(documented("nuntwist-from-backup", "backups.md"))
+        assert machine.run("nun-db get -d app latest") == "1"
+        check_site(machine, token)
+        machine.run(f"{snapshot}; nun-db status")
+
+        # Now the bucket is older than the backup, and then it is damaged.
+        machine.run("nun-db set -d app latest 2; sleep 1")
+        machine.run(documented("settings-backups", "backups.md"))
+        machine.run(LOSE_SERVER)
+        assert "is newer: restore it under a new" in machine.run(restore, status=1)
+        machine.run(s3_request("PUT", "data/nundb/one/manifest", "--data damaged"))
+        assert "may have newer snapshots" in machine.run(restore, status=1)
+        machine.run(restore_under_new_prefix.replace("two", "three"))
+        assert machine.run("nun-db get -d app latest") == "2"

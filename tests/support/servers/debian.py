@@ -54,7 +54,7 @@ def debian_root() -> Path:
 
 @functools.cache
 def wheelhouse() -> Path:
-    """Return a folder with this checkout's wheel and all that ``nuntwist[accounts]`` depends on.
+    """Return a folder with this checkout's wheel and all that ``nuntwist[accounts,s3]`` needs.
 
     The wheels are for Debian's Python. The folder is removed when this process ends.
     """
@@ -69,7 +69,7 @@ def wheelhouse() -> Path:
             shutil.copy(CHECKOUT / name, source / name)
     wheels = directory / "wheels"
     pip = (sys.executable, "-m", "pip", "--python", "/usr/bin/python3")
-    _run(*pip, "wheel", "--wheel-dir", wheels, f"{source}[accounts]")
+    _run(*pip, "wheel", "--wheel-dir", wheels, f"{source}[accounts,s3]")
     return wheels
 
 

@@ -50,6 +50,8 @@ def test_the_launcher_uses_the_settings_and_the_real_path_of_the_release(
         ("--force", None, "accounts-backups/2026-01-02T*.zip", False),
         ("--force --date 2026-01-01", "--check", "step has failed", False),
         ("--force --date 2026-01-01", "accounts", "step has failed", False),
+        ("--force --date 2026-01-01", "nuntwist.cli.used_storage", "is used. To change", False),
+        ("--force --date 2026-01-01 --set NUN_S3_PREFIX", None, "NAME=VALUE", False),
         ("--force --date 2026-01-01", "--prepare", "site is offline", True),
         ("--force --date 2026-01-01 --allow-missing-files", "--check", "backup 2026-01-01T2", True),
     ],
@@ -69,9 +71,10 @@ def test_a_restore_begins_only_with_intact_backups_of_one_day(
     def run(command: list[str], **_: object) -> subprocess.CompletedProcess[str]:
         programs.append(command[0])
         listing = "etc/systemd/system/accounts.service\n"
-        return subprocess.CompletedProcess(command, int(failing in command), listing)
+        return subprocess.CompletedProcess(command, int(failing in command), listing, "It is used.")
 
     monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr(restore, "time_of_backup", str)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(shutil, "which", str)
     monkeypatch.setattr(restore, "SETTINGS", tmp_path)
@@ -103,6 +106,7 @@ def test_the_accounts_are_replaced_only_after_the_data(
     accounts = tmp_path / "accounts"
     accounts.mkdir()
     monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr(restore, "time_of_backup", str)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(shutil, "which", str)
     monkeypatch.setattr(restore, "ACCOUNTS_DATA", accounts)

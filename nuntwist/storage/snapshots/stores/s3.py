@@ -33,6 +33,7 @@ from twisted.logger import Logger
 from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import ADMIN_ID
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
+from nuntwist.interfaces import SnapshotHeader
 from nuntwist.storage.data_directory import replace_durably
 from nuntwist.storage.snapshots.stores.inspect import damage_of_part
 from nuntwist.storage.snapshots.stores.manifest import (
@@ -389,16 +390,20 @@ class BucketCopy:
         self._is_owner = False
         self._there = None
 
-    def uploaded_ids(self) -> set[int]:
-        """Return the ids of the databases that have snapshots in ``target``, from whichever node.
+    def uploaded_headers(self) -> list[SnapshotHeader]:
+        """Return the headers of the snapshots in ``target``, whichever node has written them.
 
         :raise StorageUnavailable: if the bucket cannot be read.
-        :raise CorruptData: if its manifest is damaged.
+        :raise CorruptData: if its manifest is damaged or lost.
         """
-        if self.target is None or (found := self.target.get(MANIFEST)) is None:
-            return set()
-        snapshots = decode(found[0], self.target.uri(MANIFEST))
-        return {snapshot.header.database_id for snapshot in snapshots}
+        if self.target is None:
+            return []
+        uri = self.target.uri(MANIFEST)
+        if (found := self.target.get(MANIFEST)) is not None:
+            return [snapshot.header for snapshot in decode(found[0], uri)]
+        if self.target.names():
+            raise CorruptData(uri, 0, "it is missing, but the prefix has partitions of snapshots")
+        return []
 
     def _download(self, source: Prefix) -> None:
         found = source.get(MANIFEST)

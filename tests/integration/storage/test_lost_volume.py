@@ -1,0 +1,164 @@
+"""The recipe for a lost volume in docs/operations/backups.md, with snapshots in S3."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from secrets import token_hex
+
+import pytest
+
+from nuntwist.client import connect
+from tests.support.browsers.domain import Mail, served
+from tests.support.documents import ROOT, blocks
+from tests.support.processes.harness import LIMIT, clean_environment, wait_until
+from tests.support.processes.instances import NUN_DB, Served, nun_db
+from tests.support.processes.ports import free_ports
+from tests.support.processes.production import Production, lose_disks, shell, upload
+from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
+from tests.support.servers.s3 import BUCKET, Seaweed, objects_under, snapshot_settings
+
+BLOCKS = blocks(ROOT / "docs/operations/backups.md", "sh")
+CHECK, RESTORE_ACCOUNTS, AFTER_START, RESTORE = BLOCKS[5:9]
+JOB_RULES = """
+[keys.reminded]
+read = "signed-in"
+
+[functions.remind]
+call = "signed-in"
+rate = "30/minute"
+max_bytes = 100
+"""
+JOB_FUNCTIONS = """
+import os
+
+@app.transaction
+def remind(context) -> None:
+    context.schedule(send_reminder, {})
+
+@app.job(attempts=100)
+def send_reminder(db) -> None:
+    db.set("reminded", os.environ["REMINDER"])
+"""
+
+
+class Container:
+    """An application with accounts, whose volume is a folder."""
+
+    def __init__(self, directory: Path, s3: Seaweed, mail: str) -> None:
+        self.app = directory / "notes"
+        self.volume = directory / "data"
+        self.root = token_hex(4)
+        (self.port,) = free_ports(1)
+        assert nun_db("init", "--accounts", self.app)[0] == 0
+        for name, text in (("rules.toml", PHOTO_RULE + JOB_RULES), ("functions.py", JOB_FUNCTIONS)):
+            with (self.app / name).open("a") as file:
+                file.write(text)
+        endpoint = "http://{}:{}".format(*s3.address)
+        self.variables = snapshot_settings(endpoint, f"{self.root}/one") | {
+            "NUN_USER": "admin",
+            "NUN_PWD": "a-long-password",
+            "NUN_FILES": f"s3://{BUCKET}/{self.root}/files",
+            "ACCOUNTS_ORIGIN": ORIGIN,
+            "ACCOUNTS_MAIL": f"smtp://{mail}",
+        }
+
+    def serve(self, **variables: str) -> Served:
+        return Served(self.app, self.volume, port=self.port, **self.variables, **variables)
+
+    def run(self, script: str, status: int = 0) -> str:
+        """Run commands of the manual, and return their output."""
+        script = script.replace("/data/", f"{self.volume}/").replace("nun-db", " ".join(NUN_DB))
+        environment = clean_environment(
+            **self.variables, PORT=str(self.port), NUN_DBS_DIR=str(self.volume)
+        )
+        done = subprocess.run(
+            ["bash", "-ec", script], env=environment, capture_output=True, text=True, timeout=LIMIT
+        )
+        assert done.returncode == status, done
+        return done.stdout + done.stderr
+
+    def lose_volume(self) -> None:
+        """Replace the volume by a new one that has only a copy of the last backup."""
+        lost = self.volume.rename(self.volume.with_name("lost"))
+        shutil.copytree(lost / "backup", self.volume / "backup")
+
+
+@pytest.fixture
+def container(tmp_path: Path, s3: Seaweed) -> Iterator[Container]:
+    with served(Mail) as mail:
+        yield Container(tmp_path, s3, mail)
+
+
+def test_an_application_returns_with_the_upload_and_the_job_of_its_last_day(
+    container: Container, s3: Seaweed
+) -> None:
+    ann = Visitor(container.port)
+    with container.serve() as server:
+        server.ready()
+        ann.sign_in()
+        ann.photo(upload="last night")
+        container.run("nun-db backup-app /data/backup")
+        ann.photo(upload="today")
+        # The job fails on this server, so it stays stored.
+        with connect(ann.url, "app", token=ann.token, timeout=LIMIT) as db:
+            db.call("remind", {})
+        container.run("nun-db --strict exec 'snapshot false $admin'")
+    container.lose_volume()
+    objects = objects_under(s3.client, container.root)
+    for command in (CHECK, RESTORE):
+        assert "which are newer than the backup" in container.run(command, status=1)
+    assert objects_under(s3.client, container.root) == objects
+    assert [path.name for path in container.volume.iterdir()] == ["backup"]
+
+    assert "can sign in as any user" in container.run(RESTORE_ACCOUNTS)
+    with container.serve(REMINDER="sent") as server:
+        assert "got the snapshots of 2 databases" in server.ready().log
+        assert ann.photo() == "today"
+        assert "send_reminder" in container.run(AFTER_START)
+        container.run("nun-db jobs retry --state held")
+        wait_until(lambda: "sent" in ann.send("GET", "/v1/db/app/keys/reminded").text, "the job")
+        assert "deleted 1 file" in container.run("nun-db files purge -d app")
+        container.run("nun-db status")
+
+
+@pytest.mark.parametrize(
+    ("state", "message"),
+    [
+        ("older", "is newer: restore it under a new NUN_S3_PREFIX"),
+        ("damaged", "may have newer snapshots"),
+        ("without manifest", "may have newer snapshots"),
+        ("unreadable", "may have newer snapshots"),
+    ],
+)
+def test_a_backup_is_restored_only_under_a_new_prefix(
+    production: Production, state: str, message: str
+) -> None:
+    (node,) = production.deploy(1)
+    upload(node)
+    uploaded_at = int(time.time())
+    production.write(node)
+    wait_until(lambda: time.time() >= uploaded_at + 1, "a backup with a later time")
+    shell(node, "NUN_DBS_DIR=dbs nun-db backup-app backup")
+    lose_disks(node)
+    node.data.mkdir()
+    prefix = node.variables["NUN_S3_PREFIX"]
+    manifest = {"Bucket": BUCKET, "Key": f"{prefix}/manifest"}
+    if state == "damaged":
+        production.s3.client.put_object(**manifest, Body=b"damaged")
+    elif state == "without manifest":
+        production.s3.client.delete_object(**manifest)
+    objects = objects_under(production.s3.client, prefix)
+
+    restore = "NUN_DBS_DIR=dbs nun-db restore-app --force backup"
+    wrong_key = "NUN_S3_SECRET_KEY=wrong" if state == "unreadable" else ""
+    assert message in shell(node, f"! {wrong_key} {restore}")
+    assert list(node.data.iterdir()) == []
+    node.variables["NUN_S3_PREFIX"] = f"{production.root}/new"
+    shell(node, f"{restore}; {restore}")
+    shell(node, f"! NUN_S3_PREFIX={prefix} {restore}")
+    production.until_complete(node.start())
+    assert objects_under(production.s3.client, prefix) == objects
