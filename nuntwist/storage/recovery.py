@@ -18,8 +18,8 @@ A node applies only what it knows to be committed: its snapshots, and the log up
 in the last record. The replica set may still discard later log entries.
 
 In any other situation the node refuses to start, because it would silently lose writes: if the log
-ends before the newest entry of a snapshot, if there is a gap between the snapshots and the log, or
-if a snapshot is missing.
+ends before the newest entry of a snapshot, if there is a gap between the snapshots and the log, if
+a snapshot is missing, or if another node has written one to the storage of a plugin.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from itertools import chain
 from operator import itemgetter
+from typing import Final
 
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -51,10 +52,15 @@ from nuntwist.errors import StartError
 from nuntwist.interfaces import IOplog, IStorage, SnapshotHeader
 from nuntwist.storage.backups.unloading import unload
 from nuntwist.storage.snapshots.contents import Loader
+from nuntwist.storage.snapshots.stores.disk import DiskStorage
 
 _index = itemgetter(INDEX)
 _stamp = itemgetter(STAMP)
 _REPAIR = "see what `nun-db oplog repair` can do: the node loses writes that only the log had"
+_TAKEN: Final = (
+    "keep that location and this data directory, because each may have writes that the other lacks,"
+    ' and see "The location was taken" in docs/reference/plugins.md'
+)
 
 
 class SnapshotMismatch(StartError):
@@ -88,6 +94,8 @@ class Recovery:
         self._catalogue = catalogue
         self._oplog = oplog
         self._storage = storage
+        # The built-in storages know their own snapshots.
+        self._may_be_shared = not isinstance(storage, DiskStorage)
         self._gone: set[int] = set()
         self._loader: Loader | None = None
         self._listed: dict[int, bytes] = {}
@@ -126,6 +134,8 @@ class Recovery:
             self._oplog.begin_after(reached)
         replayed = self._replay(max(0, self._catalogue.admin.saved_index))
         self._check_snapshots()
+        if self._may_be_shared:
+            self._check_epochs()
         # These cleanups are not awaited. If they fail, the next start repeats them.
         self._storage.tidy()
         for number in sorted(self._gone):
@@ -212,12 +222,39 @@ class Recovery:
             reached = self._reached
             self._reached = Position(max(reached.epoch, held.epoch), max(reached.index, held.index))
             return
-        raise SnapshotMismatch(
-            f"The log ends at index {last}, but the snapshot of the database"
-            f" {name.decode()} has index {held.index}: the end of the log is missing."
-            " Nothing was changed. Restore the whole data directory from a backup, or copy it and"
-            f" {_REPAIR}."
+        finding = (
+            f"The log ends at index {last}, but the snapshot of the database {name.decode()} has"
+            f" index {held.index}"
         )
+        remedy = f"the whole data directory from a backup, or copy it and {_REPAIR}"
+        if self._may_be_shared:
+            raise SnapshotMismatch(
+                f"{finding}. Nothing was changed. If another node may have used the location of"
+                f" this storage, {_TAKEN}. Otherwise the end of the log is missing: restore"
+                f" {remedy}."
+            )
+        raise SnapshotMismatch(
+            f"{finding}: the end of the log is missing. Nothing was changed. Restore {remedy}."
+        )
+
+    def _check_epochs(self) -> None:
+        """Check that each snapshot was taken from this log. Replay would otherwise keep the writes
+        of another node, and skip those with the same log indexes here.
+
+        :raise StartError: if a snapshot has another epoch than the log has at its index.
+        """
+        oplog = self._oplog
+        for header in self._storage.held.values():
+            if not oplog.first <= header.index <= oplog.last.index:
+                continue
+            # Releases up to 2.3.0 record the node's current epoch, which may have no entry yet.
+            own_epochs = oplog.epoch_at(header.index), oplog.epoch_at(header.index + 1)
+            if header.epoch not in own_epochs:
+                raise SnapshotMismatch(
+                    f"Another node has written the snapshot of the database {header.name.decode()}:"
+                    f" its epoch differs from that of the log at index {header.index}. Nothing was"
+                    f" changed; {_TAKEN}."
+                )
 
     def _check_begin(self, covered: int) -> None:
         """Check that there is no gap between the snapshots and the beginning of the log.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -172,6 +173,62 @@ def test_the_copy_of_an_application_refuses_the_location_of_its_original(origina
     assert "has snapshots" in nun_db(*restore, **variables)[1]
     variables["OTHER_DISK"] += "-staging"
     assert nun_db(*restore, **variables)[0] == 0
+
+
+def test_a_restore_on_a_new_volume_needs_a_new_location(original: Process) -> None:
+    backup = original.directory / "backup"
+    variables = original.variables | {"NUN_DBS_DIR": str(original.data)}
+    assert nun_db("backup-app", backup, **variables, NUN_URL=url(original.start()))[0] == 0
+    original.post("use-db d tok;set k newer")
+    original.stop()
+    before = snapshots_of(original)
+    shutil.rmtree(original.data)
+    original.data.mkdir()
+    status, output = nun_db("restore-app", "--force", backup, **variables)
+    assert (status, "may have newer snapshots" in output) == (1, True)
+    assert (snapshots_of(original), list(original.data.iterdir())) == (before, [])
+
+    original.variables["OTHER_DISK"] += "-new"
+    variables |= original.variables
+    assert "add --force" in nun_db("restore-app", backup, **variables)[1]
+    for _ in range(2):
+        status, output = nun_db("restore-app", "--force", backup, **variables)
+        assert status == 0, output
+    assert "value original" in original.start().post("use-db d tok;get k")
+
+
+@pytest.mark.parametrize(
+    ("test_writes", "has_whole_log"), [(2, True), (2, False), (30, False)], ids=str
+)
+def test_a_node_refuses_the_snapshots_of_a_test_node_that_has_taken_its_location(
+    original: Process, tmp_path: Path, test_writes: int, has_whole_log: bool
+) -> None:
+    original.start()
+    if not has_whole_log:
+        original.admin("oplog-clean")
+    night = tmp_path / "night.nun"
+    latest = tmp_path / "latest.nun"
+    assert ask(original, "backup", str(night))[0] == 0
+    variables = original.variables | {"NUN_DBS_DIR": str(tmp_path / "test/dbs")}
+    with Process(tmp_path / "test", variables=variables) as test_node:
+        test_node.post("use-db d tok" + ";set k test" * test_writes)
+        test_node.stop()
+    original.post("use-db d tok" + ";increment count" * 20)
+    original.stop()
+    assert "delete the file owner" in failed_start(original)
+    Path(original.variables["OTHER_DISK"], "owner").unlink()
+    assert '"The location was taken"' in failed_start(original)
+
+    original.variables["OTHER_DISK"] += "-new"
+    if has_whole_log:
+        original.start()
+    else:
+        options = "--until", datetime.now(UTC).isoformat(), "--from", night
+        assert nun_db("oplog", "--dbs-dir", original.data, "recover", *options, latest)[0] == 0
+        original.data.rename(tmp_path / "set-aside")
+        assert ask(original.start(), "restore", str(latest))[0] == 0
+    response = original.post("use-db d tok;get k;get count")
+    assert ("value original" in response, "value 20" in response) == (True, True)
 
 
 def test_a_repair_of_an_intact_log_only_warns_without_the_plugin(original: Process) -> None:
