@@ -53,6 +53,12 @@ NOT_UNSETTLED: Final = (
     b" its original, or is declared already. For a clone of a whole disk, stop the clone, and"
     b" create the file copy.signal in its data directory"
 )
+WITHOUT_TIES: Final = (
+    "the data directory was copied or moved, and this node runs its stored jobs, even those that"
+    " the original has run since. If you have moved it, there is nothing to do. If it is a copy,"
+    " stop this node, and create the file copy.signal in it, which holds those jobs"
+    " (docs/reference/copies.md)"
+)
 _STORED_ID: Final = re.compile(rb"node id ([0-9a-f]{16})\n")
 
 _logger = Logger()
@@ -136,6 +142,7 @@ class CopyGuard:
             self._become_copy(_id_of_copy(identity, files))
             files.remove(SIGNAL)
         elif identity.hard_state.unsettled and not self._has_ties():
+            _logger.warn("{problem}", problem=WITHOUT_TIES)
             identity.save(unsettled=False)
         if identity.hard_state.unsettled:
             _logger.warn("{problem}", problem=UNSETTLED)

@@ -316,10 +316,14 @@ def test_an_original_shows_that_its_prefix_was_taken_until_it_is_free_again() ->
     assert (fleet.problem(ORIGINAL), counters.prefix_taken) == ("", False)
 
 
-def test_a_directory_without_ties_needs_no_declaration() -> None:
+def test_a_directory_without_ties_warns_once_and_needs_no_declaration() -> None:
     fleet = Fleet()
     fleet.deploy(ORIGINAL, s3=False)
-    directory(fleet)
+    with capturedLogs() as events:
+        directory(fleet)
+        fleet.restart(COPY)
+    (warning,) = (formatEvent(event) for event in events if event["log_level"].name == "warn")
+    assert "runs its stored jobs" in warning
     assert fleet.problem(COPY) == ""
 
 
