@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-from nuntwist.client import NuntwistError, Unauthorized, connect
+from nuntwist.client import Admin, NuntwistError, Unauthorized, connect
 from tests.support.documents import ROOT
 from tests.support.processes.command_line import NUN_DB, url
 from tests.support.processes.fixtures import Start
@@ -42,6 +42,7 @@ RUNBOOKS = {
     if "```sh" in section
 }
 EXAMPLE_TIME = "2026-12-27T10:41:00Z"
+CUSTOMER_RULES = '[keys."customers/{id}"]\nfile.max_bytes = "1MiB"'
 ORDERS = {f"orders/{number}": {"total": number} for number in range(20)}
 
 
@@ -129,6 +130,11 @@ class Shop:
         """Check that no transaction of the writer was split."""
         with self.connect() as db:
             assert -db.get("balance") == db.count("receipts/*") > 0
+
+    def holders(self, text: str) -> list[str]:
+        """Return the suffixes of the files in the data directory that contain a text."""
+        files = (path for path in self.node.data.rglob("*") if path.is_file())
+        return sorted(path.suffix for path in files if text.encode() in path.read_bytes())
 
     def lose_disk(self) -> None:
         self.node.kill()
@@ -238,18 +244,39 @@ def test_replace_a_token(shop: Shop) -> None:
 
 
 def test_erase_a_value(shop: Shop) -> None:
-    def holders() -> list[str]:
-        files = filter(lambda path: path.is_file(), shop.node.data.rglob("*"))
-        return [path.suffix for path in files if b"Ann Example" in path.read_bytes()]
-
-    shop.write({"customers/7": "Ann Example"})
+    Admin(url(shop.node), USER, PASSWORD).set_rules("shop", CUSTOMER_RULES)
+    with shop.connect() as db:
+        db.upload("customers/7", b"a photo of Ann Example", value={"name": "Ann Example"})
     shop.shell("nun-db --strict --timeout 600 exec 'snapshot true shop'")
-    assert sorted(holders()) == [".part", ".seg"]
+    assert shop.holders("Ann Example") == ["", ".part", ".seg"]
     with shop.writer():
         shop.follow("Erase a value")
-    assert holders() == []
+    assert shop.holders("Ann Example") == []
     shop.node.kill()
     shop.node.start()
+    shop.check_books()
+
+
+def test_erase_removed_values_each_month(shop: Shop) -> None:
+    script = RUNBOOKS["Erase removed values each month"].replace("/root/", "")
+    for name in ("shop", "other"):
+        with shop.connect(name) as db:
+            db.set("customers/7", "Ann Example")
+    shop.shell(script)
+    shop.note_moment()
+    shop.shell("nun-db rm -d shop customers/7; nun-db rm -d other customers/7")
+    shop.shell("nun-db backup night.nun")
+    assert shop.holders("Ann Example") == [".part", ".part"]
+    with shop.writer():
+        shop.shell(script)
+    assert shop.holders("Ann Example") == []
+
+    recover = f"nun-db oplog recover --force --until {EXAMPLE_TIME} --from {{}}.nun before.nun"
+    shop.shell(recover.format("night"), status=1)
+    shop.write({"orders/late": 1})
+    shop.note_moment()
+    shop.shell(recover.format("after-erasure") + "; nun-db restore --force --db shop before.nun")
+    assert shop.read("orders/late") == {"orders/late": 1}
     shop.check_books()
 
 
