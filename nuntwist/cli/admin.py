@@ -6,6 +6,7 @@ import secrets
 import shlex
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from itertools import permutations
 from typing import Any, Final, TypeAlias
 
 import click
@@ -14,6 +15,7 @@ from nuntwist import client
 from nuntwist.access.rules import parser
 from nuntwist.access.rules.definitions import Rules
 from nuntwist.access.rules.lint import warnings_of, warnings_of_change
+from nuntwist.base.addresses import in_short
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.keys import json_value
 from nuntwist.cli.links import read_token
@@ -275,7 +277,9 @@ def status(node: RemoteNode, as_json: bool) -> int:
 
     A node reports only its own connections and log size; to see those of several nodes, list them
     in --host, separated by commas. The exit status is 1 if a listed node cannot accept writes, does
-    not respond, has suspended its snapshots or its links, or has lost its S3 prefix.
+    not respond, has suspended its snapshots or its links, has lost its S3 prefix, or has a storage
+    plugin that has failed for five minutes. It is also 1 if two nodes that should be in one replica
+    set are primaries of different ones.
     """
 
     def ask(url: str) -> State | str:
@@ -308,6 +312,11 @@ def status(node: RemoteNode, as_json: bool) -> int:
         remark(error)
     if not any(state["primary"] for state in states):
         raise CliError("There is no primary, so writes are refused.")
+    if separate := separate_primaries(states):
+        raise CliError(
+            f"{printable(', '.join(separate))} are primaries of different replica sets, so their"
+            ' data differs; see "Nodes that have never met" in docs/operations/replication.md.'
+        )
     if failing := without_writes(states):
         raise CliError(f"Writes fail on {printable(', '.join(failing))}.")
     if suspended := with_suspended_ties(states):
@@ -316,6 +325,19 @@ def status(node: RemoteNode, as_json: bool) -> int:
     if not as_json and not any(state["state"] == "primary" for state in states):
         remark("Only the primary knows the lag of all members: add its URL to --host or NUN_URL.")
     return int(bool(errors))
+
+
+def separate_primaries(states: list[State]) -> list[str]:
+    """Return the addresses of the primaries that list, or are listed by, one of another set."""
+    primaries = [state for state in states if state["state"] == "primary"]
+    found: set[str] = set()
+    for one, other in permutations(primaries, 2):
+        # Release 2.5.0 reports the configured addresses only as replicas.
+        listed = [*one.get("listed", ()), *(member["address"] for member in one["replicas"])]
+        others = set(map(in_short, listed)) - {in_short(one["primary"])}
+        if one["set_id"] != other["set_id"] and in_short(other["primary"]) in others:
+            found |= {one["primary"], other["primary"]}
+    return sorted(map(in_short, found))
 
 
 def without_writes(states: list[State]) -> list[str]:

@@ -17,6 +17,8 @@ from nuntwist.base.metrics import Counters
 
 HANG_SECONDS: Final = 10.0
 """The time after which a call counts as hanging."""
+NO_SNAPSHOT: Final = "no snapshot is taken"
+"""The effect of a hanging call of a storage or a log."""
 
 _logger = Logger("nuntwist.plugins")
 
@@ -61,6 +63,12 @@ class HangingCalls:
         """Describe the calls that hang now; of several calls of one method, only the oldest."""
         oldest = {call.description: call for call in reversed(self._hanging)}
         return [self._describe(call) for call in oldest.values()]
+
+    def longest(self, effect: str) -> float:
+        """Return for how many seconds the oldest call with an effect has hung; 0 if none hangs."""
+        now = self._clock.seconds()
+        waits = (now - call.began for call in self._hanging if call.effect == effect)
+        return max(waits, default=0.0)
 
     def begin_stop(self) -> None:
         """Give up the calls that hang, now and from now on."""

@@ -21,7 +21,7 @@ from nuntwist.base.file_access import InThread
 from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog, ISnapshotWriter, IStorage, Received, SnapshotHeader
-from nuntwist.operations.hanging_calls import HANG_SECONDS
+from nuntwist.operations.hanging_calls import HANG_SECONDS, NO_SNAPSHOT
 from nuntwist.operations.plugin_calls import PluginCalls
 from nuntwist.plugin_loading import starting, verify_plugin
 
@@ -112,7 +112,7 @@ class _Backend:
 
             with self.guarded(method, *expected):
                 running = maybeDeferred(call).addBoth(complete)
-                with self._calls.hanging.watch(description, "no snapshot is taken", give_up):
+                with self._calls.hanging.watch(description, NO_SNAPSHOT, give_up):
                     return await outcome
 
         return Deferred.fromCoroutine(wait())

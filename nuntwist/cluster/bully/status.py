@@ -70,6 +70,7 @@ class ClusterStatus(SetStatus):
             self._view(set_id, is_formed, self.secondary.trouble, self._replicas()),
             unsettled=self.voter.identity.hard_state.unsettled,
             restored_from=None if snapshots is None else time_text(snapshots.time),
+            listed=self.voter.peers.options.others,
         )
 
     def warnings(self) -> Sequence[str]:
@@ -77,6 +78,8 @@ class ClusterStatus(SetStatus):
         found = self.discovery.outsiders.warnings() + self.discovery.settings.warnings()
         is_waiting = peers.primary is None and not (peers.is_isolated or peers.failed)
         if is_waiting and not found and (reason := self._waiting.reason()):
+            found.append(reason)
+        if (reason := self._waiting.why_separate()) is not None:
             found.append(reason)
         if self.voter.identity.hard_state.unsettled:
             found.append(UNSETTLED)

@@ -17,13 +17,13 @@ from nuntwist.database.database import MEMBERS_KEY, StoredDatabase
 from nuntwist.errors import CommandError, shorten
 from nuntwist.operations.admin.sealed_secrets import SealedSecrets
 from nuntwist.operations.common import depends_on_all, selected
-from nuntwist.operations.hanging_calls import HangingCalls
+from nuntwist.operations.hanging_calls import NO_SNAPSHOT, HangingCalls
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import DatabaseState, LogState, Metrics, SetState, WorkerView
 from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.sessions.session import Session
 from nuntwist.storage.snapshots.cleaning import clean_log
-from nuntwist.storage.snapshots.snapshotter import Snapshotter
+from nuntwist.storage.snapshots.snapshotter import FAILING_SECONDS, Snapshotter
 
 SLICE: Final = 10_000
 """About how many keys ``debug list-dbs`` measures before it lets other requests run."""
@@ -73,7 +73,7 @@ class StatusOperations:
             workers=self.workers(),
             memory_warning=self.catalogue.memory.warning,
             accounts_failing=self.counters.accounts_failing,
-            not_saving=self.snapshots.why_not_saving is not None,
+            not_saving=self._has_stopped_saving(),
             warnings=[
                 *replica_set.warnings(),
                 *upload_warnings,
@@ -82,6 +82,11 @@ class StatusOperations:
                 *limit_warnings,
             ],
         )
+
+    def _has_stopped_saving(self) -> bool:
+        snapshots = self.snapshots
+        is_hanging = self.hanging_calls.longest(NO_SNAPSHOT) >= FAILING_SECONDS
+        return snapshots.why_not_saving is not None or snapshots.is_plugin_failing or is_hanging
 
     @operation(Needs.ADMIN, reads=False)
     def metrics_state(self, session: Session) -> Metrics:

@@ -307,6 +307,7 @@ class SetView:
     :ivar unsettled: whether the data directory was copied or moved, and has yet to be declared.
     :ivar restored_from: the time of the snapshots from which the data was last restored, in ISO
         8601; None if it never was.
+    :ivar listed: the other addresses in this node's ``NUN_REPLICATE_ADDR``.
     """
 
     set_id: str
@@ -320,6 +321,7 @@ class SetView:
     replicas: Sequence[ReplicaView]
     unsettled: bool = False
     restored_from: str | None = None
+    listed: Sequence[str] = ()
 
 
 class WorkerView(NamedTuple):
@@ -348,7 +350,8 @@ class SetState(NamedTuple):
     :ivar workers: the worker processes of this node.
     :ivar memory_warning: says that the data is near its memory limit, or at it; otherwise None.
     :ivar accounts_failing: whether the node runs an accounts server that does not respond.
-    :ivar not_saving: whether its snapshots are suspended, or its S3 prefix is taken.
+    :ivar not_saving: whether its snapshots are suspended, its S3 prefix is taken, or the storage of
+        a plugin has failed for minutes.
     :ivar warnings: what else needs an operator, each with advice.
     """
 

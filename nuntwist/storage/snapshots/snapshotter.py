@@ -68,6 +68,8 @@ MAX_DELTAS = 1_000
 snapshot is written, however small the deltas are."""
 COMMITTING = 2
 """The number of snapshots taken concurrently, so that one is flushed while the next is written."""
+FAILING_SECONDS = 300.0
+"""The storage of a plugin counts as stopped when it has failed for this long."""
 _FULL_LOG = 8
 """The log refuses writes at this multiple of ``Limits.replay``, which is a quarter of
 NUN_MAX_OP_LOG_SIZE."""
@@ -106,6 +108,8 @@ class Snapshotter(NodePart):
         # Whether the storage has failed to remove the snapshots from before a full sync.
         self._has_obsolete = False
         self._last_error: str | None = None
+        # When the first round failed after the last successful one; None if none has.
+        self._failing_since: float | None = None
         self.checks: SnapshotChecks | None = None
         self._disk = disk_storage_of(self._storage)
         if self._disk is not None:
@@ -133,6 +137,14 @@ class Snapshotter(NodePart):
         """Why no snapshot leaves this node until an operator acts; None if there is no such
         reason. A failure that may pass by itself, such as an outage of S3, does not count."""
         return self.suspension or (None if self.bucket is None else self.bucket.conflict)
+
+    @property
+    def is_plugin_failing(self) -> bool:
+        """Whether the storage of a plugin has failed for ``FAILING_SECONDS``. Unlike an outage of
+        S3, that leaves the node without any new snapshot, so its log fills up."""
+        if isinstance(self._storage, DiskStorage) or self._failing_since is None:
+            return False
+        return self._clock.seconds() - self._failing_since >= FAILING_SECONDS
 
     def warnings(self) -> list[str]:
         """Say why the snapshots are not written or not uploaded."""
@@ -334,6 +346,8 @@ class Snapshotter(NodePart):
             )
         else:
             self._last_error = str(error)
+            if self._failing_since is None:
+                self._failing_since = self._clock.seconds()
             self._logger.error(
                 "a snapshot could not be written, the previous one stays: {error}", error=str(error)
             )
@@ -358,6 +372,7 @@ class Snapshotter(NodePart):
         is_uploaded = self.suspension is None
         await self._storage.finish_round()
         self._last_error = None
+        self._failing_since = None
         self._counters.prefix_taken = False
         self._counters.snapshot_seconds = self._scheduler.seconds() - began
         # A round without its upload protects nothing from the loss of the machine.

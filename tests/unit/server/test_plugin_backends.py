@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -11,6 +12,7 @@ import pytest
 from twisted.internet.defer import Deferred, execute
 from twisted.logger import capturedLogs, formatEvent
 
+from nuntwist.base.log_entry import Epoch
 from nuntwist.base.metrics import Counters
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
@@ -18,6 +20,7 @@ from nuntwist.interfaces import ISnapshotWriter, IStorage
 from nuntwist.operations.hanging_calls import HANG_SECONDS
 from nuntwist.operations.plugin_calls import PluginCalls
 from nuntwist.server.plugin_backends import PluginOplog, PluginStorage
+from nuntwist.storage.recovery import Recovery
 from nuntwist.testing import HeapClock, MemoryNode, MemoryOplog, memory_storage
 
 
@@ -82,6 +85,46 @@ def test_the_status_names_a_failed_snapshot_until_one_succeeds() -> None:
     plugged.faults.clear()
     plugged.snapshot()
     assert "it is down" not in plugged.admin.ask("cluster-state json")
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_a_storage_counts_as_stopped_when_it_has_failed_for_five_minutes(hangs: bool) -> None:
+    hanging: Deferred[None] = Deferred()
+    fault = Mock(return_value=hanging) if hangs else Mock(side_effect=StorageUnavailable("down"))
+    plugged = Plugged(finish_round=fault)
+    plugged.calls.hanging = plugged.node.node.plugin_calls.hanging
+
+    def is_stopped_after(seconds: float) -> bool:
+        plugged.snapshot()
+        plugged.clock.advance(seconds)
+        return '"not_saving": true' in plugged.admin.ask("cluster-state json")
+
+    assert not is_stopped_after(290)
+    assert is_stopped_after(10)
+    plugged.faults.clear()
+    hanging.callback(None)
+    assert not is_stopped_after(300)
+
+
+@pytest.mark.parametrize("is_foreign", [False, True])
+def test_a_snapshot_needs_the_epoch_that_the_log_has_at_its_index(is_foreign: bool) -> None:
+    plugged = Plugged()
+    plugged.snapshot()
+    later_epoch = Epoch(2, 7)
+    plugged.node.node.become_primary(later_epoch)
+    plugged.admin.ask("set k 2")
+    # Release 2.3.0 has recorded an epoch of this log that began just after the snapshot.
+    epoch = Epoch(1, 8) if is_foreign else later_epoch
+    headers = {number: replace(header, epoch=epoch) for number, header in plugged.disk.held.items()}
+    storage = Mock(wraps=plugged.disk, held=headers)
+    recovery = Recovery(MemoryNode().node.catalogue, plugged.oplog, storage)
+    if is_foreign:
+        with pytest.raises(StartError, match="Another node has written the snapshot"):
+            recovery.run()
+        storage.tidy.assert_not_called()
+    else:
+        recovery.run()
+        storage.tidy.assert_called_once()
 
 
 def test_no_snapshot_is_written_beside_those_from_before_a_full_sync() -> None:
