@@ -17,6 +17,7 @@ from urllib.request import Request, urlopen
 
 import jwt
 from certificates import Authority
+from jwt.algorithms import HMACAlgorithm
 from twisted.internet.task import react
 from websockets.sync.client import connect as connect_websocket
 
@@ -74,7 +75,8 @@ def fill(url: str) -> None:
 
 def use_client(url: str, **options: str) -> None:
     claims = {"db": "board", "sub": "ann", "exp": int(time.time()) + 600}
-    with connect(url, "board", token=jwt.encode(claims, SIGNING_KEY), **options) as visitor:
+    key = jwt.PyJWK(HMACAlgorithm.to_jwk(SIGNING_KEY, as_dict=True))
+    with connect(url, "board", token=jwt.encode(claims, key), **options) as visitor:
         # Autobahn parses only the frames that are longer than 1 KiB after compression.
         visitor.set("cards/c", {"votes": 1, "text": "long", "numbers": list(range(1500))})
         try:

@@ -18,6 +18,7 @@ from itertools import count
 from typing import Any
 
 import jwt
+from jwt.algorithms import HMACAlgorithm
 
 from benchmarks.harness import sets
 from benchmarks.harness.bench import Bench
@@ -30,6 +31,7 @@ from benchmarks.single_node.processor import Turn, cost, delivery_cost, take_tur
 from benchmarks.web_pages import json_dialect
 
 SECRET = "0123456789abcdef0123456789abcdef"
+SIGNING_KEY = jwt.PyJWK(HMACAlgorithm.to_jwk(SECRET, as_dict=True))
 CLIENTS = 20
 FEW_VOTES = 1_000
 COUNTS = 'counts = { votes = "votes/{id}/*" }'
@@ -78,7 +80,7 @@ def _page(node: Node, **login: str) -> socket.socket:
 def visitor(node: Node, number: int) -> socket.socket:
     """Log in as a visitor with a signed token."""
     claims = {"db": DATABASE.decode(), "sub": str(number), "exp": time.time() + 3600}
-    return _page(node, token=jwt.encode(claims, SECRET))
+    return _page(node, token=jwt.encode(claims, SIGNING_KEY))
 
 
 def _back_end(node: Node, number: int) -> socket.socket:

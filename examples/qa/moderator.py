@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 import jwt
+from jwt.algorithms import HMACAlgorithm
 
 SECONDS = 12 * 3600
 
@@ -24,10 +25,11 @@ def main() -> None:
         secret = given.secret.read_text().strip()
     except OSError as error:
         parser.error(str(error))
+    key = jwt.PyJWK(HMACAlgorithm.to_jwk(secret, as_dict=True))
     # A token without `permissions` belongs to a visitor, so the rules apply to it.
     claims = {"db": "qa", "sub": "moderator", "roles": ["moderator"], "exp": time.time() + SECONDS}
     # Browsers do not send the URL fragment, so the token appears in no server log.
-    print(f"{given.url}#token={jwt.encode(claims, secret, algorithm='HS256')}")
+    print(f"{given.url}#token={jwt.encode(claims, key)}")
 
 
 if __name__ == "__main__":

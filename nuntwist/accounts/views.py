@@ -22,6 +22,7 @@ from nuntwist.accounts.proxies import PROXY_ADVICE
 PROVIDER = "account"
 """The provider name of the accounts server in the rules, which is the prefix of its users' ids."""
 _KEY = Ed25519PrivateKey.from_private_bytes(salted_hmac("key", "", algorithm="sha256").digest())
+_SIGNING_KEY = jwt.PyJWK(jwt.algorithms.OKPAlgorithm.to_jwk(_KEY, as_dict=True))
 _KEY_ID = _KEY.public_key().public_bytes_raw()[:8].hex()
 _logger = logging.getLogger(__name__)
 
@@ -62,7 +63,7 @@ def _grant(subject: str, account: SignedInAccount | None = None) -> dict[str, ob
         **user_claims(subject, account),
     }
     return {
-        "token": jwt.encode(claims, _KEY, algorithm="EdDSA", headers={"kid": _KEY_ID}),
+        "token": jwt.encode(claims, _SIGNING_KEY, headers={"kid": _KEY_ID}),
         "user": f"{PROVIDER}:{subject}",
         "guest": claims["guest"],
         "email": claims.get("email"),

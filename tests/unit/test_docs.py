@@ -7,7 +7,6 @@ import re
 import tomllib
 from pathlib import Path
 
-import jwt
 import pytest
 
 from docs import generate
@@ -30,6 +29,7 @@ from nuntwist.protocol.classic.commands import BY_WORD, TABLE
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
 from nuntwist.watches.index_cache import IDLE_SECONDS, OF_KEY, SMALL_WORK, WORK
 from tests.support.documents import ROOT, blocks
+from tests.support.inputs.jwts import encode_jwt
 
 PAGES = sorted(
     [
@@ -314,7 +314,7 @@ def test_events_have_the_forms_that_the_reference_lists() -> None:
     visitor, arbiter = node.ws(), node.ws()
     arbiter.ask("use-db d t")
     arbiter.ask("arbiter")
-    visitor.ask(f"use-db d jwt {jwt.encode(claims, secret, 'HS256')}")
+    visitor.ask(f"use-db d jwt {encode_jwt(claims, secret)}")
     visitor.ask("watch a")
     admin.ask("set a 1")
     admin.ask("remove a")

@@ -51,6 +51,7 @@ from twisted.logger import Logger
 from nuntwist.access.permissions import check_list
 from nuntwist.access.tokens.secrets import Results, ScryptSecrets
 from nuntwist.access.tokens.verifier import (
+    INVALID_JWK,
     MIN_RSA,
     UNREADABLE,
     Key,
@@ -159,13 +160,13 @@ def _key_of(jwk: Mapping[str, Any]) -> Key:
     try:
         found = jwt.PyJWK(dict(jwk), algorithm)
         material = found.Algorithm.prepare_key(found.key)
-    except UNREADABLE:
+    except INVALID_JWK:
         raise CommandError(b"a signing key cannot be read") from None
     if algorithm == "HS256":
         _refuse_size(material)
     if algorithm == "RS256" and not is_usable_rsa(material):
         raise CommandError(b"an RSA key has to have %d bits or more" % MIN_RSA)
-    return Key(name, algorithm, material)
+    return Key(name, found)
 
 
 def _is_name(text: str) -> bool:

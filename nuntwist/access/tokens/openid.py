@@ -24,9 +24,9 @@ from nuntwist.access.rules.definitions import Provider, Role
 from nuntwist.access.rules.issuers import ANY_TENANT, TENANT, is_safe_url, tenant_in
 from nuntwist.access.tokens.verifier import (
     ALGORITHM_BY_CURVE,
+    INVALID_JWK,
     PUBLIC_KEY_ALGORITHMS,
     RSA_ALGORITHMS,
-    UNREADABLE,
     Key,
     SignatureCache,
     as_list,
@@ -222,14 +222,13 @@ def _keys_of(jwk: object) -> list[Key]:
     JWK is a usable public key for signatures."""
     if not isinstance(jwk, dict) or jwk.get("use", "sig") != "sig" or "d" in jwk:
         return []
-    with contextlib.suppress(*UNREADABLE):
+    with contextlib.suppress(*INVALID_JWK):
         is_rsa = jwk["kty"] == "RSA"
         allowed = RSA_ALGORITHMS if is_rsa else (ALGORITHM_BY_CURVE[jwk["kty"], jwk["crv"]],)
-        material = jwt.PyJWK(jwk, allowed[0]).key
-        if not is_rsa or is_usable_rsa(material):
-            names = [algorithm for algorithm in allowed if jwk.get("alg", algorithm) == algorithm]
-            issuer = str(jwk["issuer"]) if "issuer" in jwk else None
-            return [Key(jwk.get("kid"), algorithm, material, issuer) for algorithm in names]
+        names = [algorithm for algorithm in allowed if jwk.get("alg", algorithm) == algorithm]
+        issuer = str(jwk["issuer"]) if "issuer" in jwk else None
+        keys = [Key(jwk.get("kid"), jwt.PyJWK(jwk, algorithm), issuer) for algorithm in names]
+        return [key for key in keys if not is_rsa or is_usable_rsa(key.jwk.key)]
     return []
 
 

@@ -37,15 +37,11 @@ ALGORITHM_BY_CURVE: Final = {
     ("OKP", "Ed25519"): "EdDSA",
 }
 PUBLIC_KEY_ALGORITHMS: Final = (*RSA_ALGORITHMS, *ALGORITHM_BY_CURVE.values())
-UNREADABLE: Final = (
-    jwt.PyJWTError,
-    UnsupportedAlgorithm,
-    ValueError,
-    TypeError,
-    KeyError,
-    RecursionError,
-)
-"""The exceptions that PyJWT and the JSON parser raise for invalid input."""
+UNREADABLE: Final = (jwt.PyJWTError, ValueError, RecursionError)
+"""The exceptions that PyJWT and the JSON parser raise for an invalid token. Any other exception is
+a programming error, which must not be reported as the client's mistake."""
+INVALID_JWK: Final = (*UNREADABLE, UnsupportedAlgorithm, TypeError, KeyError)
+"""The exceptions that reading an invalid JWK raises, as when a field has the wrong type."""
 _JWS: Final = jwt.PyJWS(algorithms=["HS256", *PUBLIC_KEY_ALGORITHMS])
 
 
@@ -53,16 +49,19 @@ class Key(NamedTuple):
     """A key that verifies signatures.
 
     :ivar name: its ``kid``; None if it has none.
-    :ivar algorithm: the only algorithm that is accepted with this key, whatever a token says.
-    :ivar material: the key in the form that PyJWT takes.
+    :ivar jwk: the key in the form that PyJWT takes, which is bound to one algorithm.
     :ivar issuer: the JWK's ``issuer`` field, which Microsoft Entra uses to restrict a key to one
         tenant; or None.
     """
 
     name: str | None
-    algorithm: str
-    material: Any
+    jwk: jwt.PyJWK
     issuer: str | None = None
+
+    @property
+    def algorithm(self) -> str:
+        """The only algorithm that is accepted with this key, whatever a token says."""
+        return self.jwk.algorithm_name
 
 
 class SignatureCache:
@@ -89,7 +88,7 @@ class SignatureCache:
 
 def _verified_payload(token: bytes, key: Key) -> bytes | None:
     try:
-        return bytes(_JWS.decode(token, key.material, algorithms=[key.algorithm]))
+        return bytes(_JWS.decode(token, key.jwk, algorithms=[key.algorithm]))
     except UNREADABLE:
         return None
 

@@ -167,7 +167,8 @@ class TemporaryDatabase(Database):
         own = {"db": self.name, "sub": name, "roles": list(roles), "exp": expires}
         if taken := own.keys() & claims.keys():
             raise Invalid(f'visitor() sets the claim "{min(taken)}" itself')
-        return jwt.encode({**claims, **own}, self._secret, "HS256")
+        key = jwt.PyJWK(jwt.algorithms.HMACAlgorithm.to_jwk(self._secret, as_dict=True))
+        return jwt.encode({**claims, **own}, key)
 
     def run_jobs(self, *, timeout: float = 30.0) -> None:
         """Wait until the due jobs have run, including any jobs that they schedule to run at once.

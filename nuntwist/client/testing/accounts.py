@@ -13,7 +13,7 @@ from socketserver import TCPServer
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+    from jwt import PyJWK
 
 _ID_LENGTH: Final = 24
 _POLL_SECONDS: Final = 0.05
@@ -51,7 +51,7 @@ class FakeAccounts:
         )
 
     @cached_property
-    def _key(self) -> Ed25519PrivateKey:
+    def _key(self) -> PyJWK:
         """The signing key. It is generated and served at its first use, since most tests need
         none."""
         import jwt
@@ -61,7 +61,7 @@ class FakeAccounts:
         public = jwt.algorithms.OKPAlgorithm.to_jwk(key.public_key(), as_dict=True)
         self._server.key_set = json.dumps({"keys": [public]}).encode()
         self._thread.start()
-        return key
+        return jwt.PyJWK(jwt.algorithms.OKPAlgorithm.to_jwk(key, as_dict=True))
 
     def token(
         self, database: str, email: str | None, expires: int, profile: Mapping[str, object]
@@ -82,7 +82,7 @@ class FakeAccounts:
             subject = hashlib.sha256(address.encode()).hexdigest()[:_ID_LENGTH]
             claims = {"sub": subject, "guest": False, "email": address, **profile}
         common = {"iss": f"{self.url}/accounts", "aud": database, "exp": expires}
-        return jwt.encode({**claims, **common}, self._key, "EdDSA")
+        return jwt.encode({**claims, **common}, self._key)
 
     def close(self) -> None:
         """Stop serving the key."""

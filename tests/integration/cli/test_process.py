@@ -15,11 +15,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-import jwt
 import psutil
 import pytest
 
 from tests.support.inputs.certificates import Authority
+from tests.support.inputs.jwts import encode_jwt
 from tests.support.processes.command_line import CREDENTIALS, NUN_DB, is_refused, nun_db, url
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import (
@@ -325,6 +325,6 @@ def test_the_documented_scripts_for_users_and_permissions_work(
     secret = (tmp_path / "board.secret").read_text().strip()
     claims = {"db": "board", "sub": "ana", "exp": time.time() + 60, "permissions": "r *"}
     response = node.post(
-        f"use-db board jwt {jwt.encode(claims, secret)}; get $connections; set a b"
+        f"use-db board jwt {encode_jwt(claims, secret)}; get $connections; set a b"
     )
     assert response == "empty;value 1\n;permission denied\n", response

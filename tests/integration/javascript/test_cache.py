@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import jwt
 import pytest
 
 from nuntwist.net.http.nuntwist_js import module_response
 from tests.support.browsers.browser import SECONDS
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.inputs.jwts import encode_jwt
 from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
@@ -62,7 +62,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 
 def sign(user: str) -> str:
     claims = {"db": "signed", "sub": user, "exp": time.time() + 600, "permissions": "rwix *"}
-    return jwt.encode(claims, SECRET, algorithm="HS256")
+    return encode_jwt(claims, SECRET)
 
 
 @pytest.fixture

@@ -12,12 +12,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import jwt
 import pytest
 
 from tests.support.browsers.browser import SECONDS
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.inputs.jwts import encode_jwt
 from tests.support.processes.harness import Process
 
 CASES = Path(__file__).with_name("module_in_browser.mjs")
@@ -49,7 +49,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 
 def sign(user: str, seconds: float) -> str:
     claims = {"db": "signed", "sub": user, "exp": time.time() + seconds, "permissions": "rwix *"}
-    return jwt.encode(claims, SECRET, algorithm="HS256")
+    return encode_jwt(claims, SECRET)
 
 
 @pytest.fixture

@@ -7,12 +7,12 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-import jwt
 import pytest
 
 from tests.support.browsers.browser import SECONDS
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.inputs.jwts import encode_jwt
 from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
@@ -100,7 +100,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
 
 def sign(user: str) -> str:
     claims = {"db": "signed", "sub": user, "exp": time.time() + 600, "permissions": "rwix *"}
-    return jwt.encode(claims, SECRET, algorithm="HS256")
+    return encode_jwt(claims, SECRET)
 
 
 class Tab:

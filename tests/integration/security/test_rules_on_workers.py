@@ -11,8 +11,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-import jwt
-
+from tests.support.inputs.jwts import encode_jwt
 from tests.support.processes.command_line import CREDENTIALS, nun_db, url
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import Frames, no_trace_of_trouble
@@ -41,7 +40,7 @@ def test_a_worker_enforces_claims_and_bans_over_websocket_and_rest(
     (path := tmp_path / "rules.toml").write_text(RULES)
     ended = nun_db("--host", url(node), *CREDENTIALS, "rules", "set", "-d", "d", str(path))
     assert ended.returncode == 0, ended
-    token = jwt.encode({"db": "d", "sub": "ann", "name": "Ann", "exp": time.time() + 600}, SECRET)
+    token = encode_jwt({"db": "d", "sub": "ann", "name": "Ann", "exp": time.time() + 600}, SECRET)
     rest = HTTPConnection(*node.address("HTTP"), timeout=LIMIT)
     with paused(node.pid):
         page = Frames(socket.create_connection(node.address("HTTP"), LIMIT), "/v1/ws")

@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 
 from nuntwist.access.tokens.openid import FetchError
 from nuntwist.testing import MemoryNode, PageConnection
+from tests.support.inputs.jwts import signing_key
 from tests.support.memory_nodes.rules import QA, Site
 from tests.support.memory_nodes.signed_tokens import NOW
 
@@ -46,7 +47,8 @@ def jwk(name: str, **more: Any) -> dict[str, Any]:
 def token(key: str = "a", algorithm: str = "ES256", kid: str = "", **more: Any) -> str:
     claims = {"iss": ISSUER, "aud": "qa", "sub": "ann", "exp": NOW + 9000} | more
     payload = json.dumps({name: one for name, one in claims.items() if one is not None})
-    return jwt.PyJWS().encode(payload.encode(), private(key), algorithm, {"kid": kid or key})
+    signer = signing_key(private(key), algorithm)
+    return jwt.PyJWS().encode(payload.encode(), signer, headers={"kid": kid or key})
 
 
 class Web:

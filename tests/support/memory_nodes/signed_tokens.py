@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-import jwt
-
 from nuntwist.testing import (
     EPOCH_2026,
     MemoryNode,
 )
+from tests.support.inputs.jwts import encode_jwt
 
 SECRET = "0123456789abcdef0123456789abcdef"
 
@@ -23,8 +22,8 @@ def claims(**more: Any) -> dict[str, Any]:
 
 
 def signed(key: Any = SECRET, algorithm: str = "HS256", kid: str | None = None, **more: Any) -> str:
-    headers = None if kid is None else {"kid": kid}
-    return jwt.encode(claims(**more), key, algorithm, headers=headers)
+    headers = {} if kid is None else {"kid": kid}
+    return encode_jwt(claims(**more), key, algorithm, **headers)
 
 
 def node_with(keys: str = SECRET, **arguments: Any) -> MemoryNode:

@@ -22,6 +22,7 @@ from nuntwist.cli import main
 from nuntwist.cli.app.jobs import jobs
 from nuntwist.cli.exec import parts_of, quoted
 from nuntwist.testing import EPOCH_2026, MemoryNode
+from tests.support.inputs.jwts import encode_jwt
 from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
 from tests.support.processes.platforms import needs_full_device
 
@@ -483,7 +484,7 @@ def test_signing_keys_accepts_a_secret_pem_or_jwk_file(
     assert run("signing-keys", "-d", "missing", "keys").status == 1
     done = run("signing-keys", "-d", "d", "keys")
     assert done.out == f'Response "valid auth\\n;empty;empty;signing-keys {listed}\\n"\n'
-    token = jwt.encode({"db": "d", "sub": "a", "exp": EPOCH_2026 + 60}, key, algorithm)
+    token = encode_jwt({"db": "d", "sub": "a", "exp": EPOCH_2026 + 60}, key, algorithm)
     client = node.tcp()
     assert client.ask(f"use-db d jwt {token}") == "ok \n"
     done = run("signing-keys", "-d", "d", "--remove", "--close")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 
-import jwt
 import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.testing import EPOCH_2026, MemoryNode, PageConnection, client_frame
 from nuntwist.watches import catch_up
+from tests.support.inputs.jwts import encode_jwt
 from tests.support.memory_nodes.json_node import kind, seen, write
 from tests.support.memory_nodes.json_node import node as node  # a fixture
 
@@ -97,9 +97,9 @@ def test_a_new_token_with_the_same_rights_changes_nothing(node: MemoryNode) -> N
     secret = "s" * 32
     write(node, f"set-signing-keys keep {secret}")
     claims = {"db": "board", "sub": "ann", "exp": EPOCH_2026 + 300, "permissions": "r cards/*"}
-    page = node.page("board", jwt.encode(claims, secret))
+    page = node.page("board", encode_jwt(claims, secret))
     page.call("watch", patterns=["*"])
-    response = page.call("login", database="board", token=jwt.encode(claims, secret))
+    response = page.call("login", database="board", token=encode_jwt(claims, secret))
     assert response["rights"] == "r cards/*"
     write(node, "set cards/1 1")
     assert seen(page) == {"cards/1": 1}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import jwt
 import pytest
@@ -34,6 +35,7 @@ from nuntwist.testing import (
     memory_storage,
 )
 from nuntwist.testing.clock import SkewedClock
+from tests.support.inputs.jwts import encode_jwt, signing_key
 from tests.support.memory_nodes.held_threads import LateNode
 from tests.support.memory_nodes.signed_tokens import NOW, SECRET, claims, node_with, signed
 from tests.support.memory_sets.forwarding_set import NO_DATABASE as NOT_SELECTED
@@ -116,6 +118,25 @@ def test_a_token_is_verified_by_the_key_it_names_or_else_by_any_matching_key() -
     assert admin.ask("get-signing-keys") == "signing-keys ,RS256 one,ES256,HS256 h\nok \n"
 
 
+def test_a_programming_error_is_not_reported_as_an_invalid_token(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(jwt.PyJWS, "decode", Mock(side_effect=TypeError("wrong call")))
+    with pytest.raises(TypeError, match="wrong call"):
+        check(signed().encode(), keys_from(SECRET.encode()), b"d", NOW)
+
+
+@pytest.mark.parametrize("name", ["alg", "kid", "crit", "b64", "typ"])
+@pytest.mark.parametrize("value", [None, False, 1.5, "\ud800", [], [[]], [{}], {"a": 1}])
+def test_a_header_field_of_any_json_type_is_refused_without_an_exception(
+    name: str, value: object
+) -> None:
+    header = json.dumps({"alg": "HS256", name: value}).encode()
+    token = jwt.utils.base64url_encode(header) + b".e30.e30"
+    for listed in ([jwk(RSA_KEY)], [jwk(RSA_KEY), jwk(EC_KEY)]):
+        assert check(token, keys_from(json.dumps({"keys": listed}).encode()), b"d", NOW) is None
+
+
 def public_pem() -> bytes:
     from cryptography.hazmat.primitives import serialization as s
 
@@ -143,12 +164,12 @@ def forged_with_the_public_key() -> str:
         "a.b.c",
         "..",
         jwt.encode(claims(), None, "none"),
-        jwt.encode(claims(), SECRET * 2, "HS512"),
+        encode_jwt(claims(), SECRET * 2, "HS512"),
         signed(OTHER),
         signed(SECRET)[:-2],
         signed(SECRET) + "x" * MAX_TOKEN,
         forged_with_the_public_key(),
-        jwt.encode(claims(), SECRET, "HS256", headers={"crit": ["x"], "x": 1}),
+        encode_jwt(claims(), SECRET, crit=["x"], x=1),
         jwt.utils.base64url_encode(b"[" * 5000).decode() + ".e30.e30",
     ],
 )
@@ -210,7 +231,7 @@ def test_a_signed_token_with_invalid_claims_is_refused_with_the_reason(
 
 
 def test_claims_that_are_no_object_are_refused(node: MemoryNode) -> None:
-    token = jwt.api_jws.encode(b"[1]", SECRET, "HS256")
+    token = jwt.api_jws.encode(b"[1]", signing_key(SECRET))
     assert (
         node.tcp().ask(f"use-db d jwt {token}") == "error the claims of the token are not JSON \n"
     )
@@ -255,7 +276,7 @@ def test_a_claim_of_any_json_type_is_accepted_or_refused_cleanly(value: Any, nam
         text = json.dumps(claims() | {name: value}).encode()
     except ValueError:
         return
-    token = jwt.api_jws.encode(text, SECRET, "HS256").encode()
+    token = jwt.api_jws.encode(text, signing_key(SECRET)).encode()
     try:
         found = check(token, keys_from(SECRET.encode()), b"d", NOW)
     except CommandError:

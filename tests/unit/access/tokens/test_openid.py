@@ -111,8 +111,14 @@ def test_the_rules_of_the_guide_accept_the_tokens_of_each_provider(name: str) ->
 @pytest.mark.parametrize(
     ("key", "algorithm", "more", "is_right"),
     [
+        ("rsa", "RS256", {}, True),
+        ("rsa", "RS384", {}, True),
         ("rsa", "RS512", {}, True),
         ("rsa", "PS256", {}, True),
+        ("rsa", "PS384", {}, True),
+        ("rsa", "PS512", {}, True),
+        ("rsa", "PS256", {"alg": "PS256"}, True),
+        ("rsa", "RS256", {"alg": "PS256"}, False),
         ("p384", "ES384", {}, True),
         ("ed", "EdDSA", {}, True),
         ("rsa", "PS256", {"alg": "RS256"}, False),

@@ -11,7 +11,6 @@ from unittest import mock
 from urllib.parse import parse_qsl
 
 import httpx
-import jwt
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -25,6 +24,7 @@ from nuntwist.commit.journal import Staleness
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport
+from tests.support.inputs.jwts import encode_jwt
 from tests.support.memory_nodes.jobs import ask, new_app
 from tests.support.memory_nodes.routes import Client, start
 
@@ -148,7 +148,7 @@ def node() -> MemoryNode:
 
 def sign(node: MemoryNode, secret: str = SECRET, **claims: Any) -> str:
     expires = int(node.node.clock.wall()) + 600
-    return jwt.encode({"db": "shop", "sub": "ann", "exp": expires} | claims, secret)
+    return encode_jwt({"db": "shop", "sub": "ann", "exp": expires} | claims, secret)
 
 
 def request_with(node: MemoryNode, token: str) -> tuple[int | None, Any]:

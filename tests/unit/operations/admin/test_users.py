@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import jwt
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,6 +10,7 @@ from nuntwist.access.permissions import Permissions, matches
 from nuntwist.base.limits import Limits
 from nuntwist.sessions.input import Reason
 from nuntwist.testing import FrameConnection, LineConnection, MemoryNode, client_frame
+from tests.support.inputs.jwts import encode_jwt
 from tests.support.memory_sets.forwarding_set import at, formed, responses
 from tests.support.memory_sets.memory_set import MemorySet
 
@@ -219,7 +219,7 @@ def test_drop_user_also_disconnects_a_user_known_only_by_a_signed_token(node: Me
     secret = "s" * 32
     change(node, f"set-signing-keys keep {secret}", "set-permissions visitor r *")
     claims = {"db": "d", "sub": "visitor", "exp": 2_000_000_000}
-    token = jwt.encode(claims, secret, algorithm="HS256")
+    token = encode_jwt(claims, secret)
     visitor, another = using(node, f"jwt {token}"), using(node)
     assert visitor.ask("watch bean") == "ok \n"
     assert change(node, "drop-user visitor") == "ok \n"
