@@ -1,5 +1,5 @@
-# nuntwist uses private names of Twisted and Autobahn, which any of their releases may change.
-name: newest Twisted and Autobahn
+# An installation with pip ignores the pins, so a release of any dependency can break it.
+name: newest dependencies
 
 on:
   schedule:
@@ -13,13 +13,15 @@ jobs:
   test:
     runs-on: ubuntu-latest
     timeout-minutes: 60
+    env:
+      PINS: ""
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
           python-version: "3.15"
       - run: make .venv/.test-installed
-      # This deliberately goes beyond the pins and the upper bounds of pyproject.toml.
-      - run: .venv/bin/python -m pip install --upgrade "twisted[tls]" autobahn txaio
+      - name: Upgrade the packages that have an upper bound in pyproject.toml beyond that bound
+        run: grep -oP '"\K[^"<>]+(?=>=[^"]*,<)' pyproject.toml | xargs .venv/bin/python -m pip install --upgrade
       - run: make --keep-going test-smoke test-unit
       - run: .venv/bin/python -m pytest tests/integration/network
