@@ -199,6 +199,19 @@ def report_invalid_values(calls: client.Admin, name: str, text: str) -> None:
         say(f"The rules would refuse {counted(found.invalid, 'stored value')}; none was removed:")
         for key, reason in found.examples.items():
             say(printable(f"  {key}: {reason}"))
+    warn_of_sizes(found)
+
+
+def warn_of_sizes(found: client.InvalidValues) -> None:
+    """Warn of the stored values that exceed ``max_bytes``. They are no error, because a back end
+    may write them."""
+    if found.oversized:
+        remark(
+            f"Warning: max_bytes is exceeded by {counted(found.oversized, 'stored value')}."
+            " A visitor can change such a value only by making it short enough:"
+        )
+        for key, reason in found.oversized_examples.items():
+            remark(printable(f"  {key}: {reason}"))
 
 
 @rules.command("get")

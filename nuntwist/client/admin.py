@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal, Unpack
 
 from msgspec import Raw, Struct, json
@@ -40,10 +40,15 @@ class InvalidValues:
 
     :ivar invalid: the number of stored values that the access rules would refuse.
     :ivar examples: a few of those keys, each with the reason for the refusal.
+    :ivar oversized: the number of stored values that exceed ``max_bytes``, which limits only
+        visitors; None if the node runs 2.5.0 or older, and does not check sizes.
+    :ivar oversized_examples: a few of those keys, each with its size and its limit.
     """
 
     invalid: int
     examples: dict[str, str]
+    oversized: int | None = None
+    oversized_examples: dict[str, str] = field(default_factory=dict)
 
 
 @checked_methods
@@ -220,7 +225,12 @@ class Admin:
         :raise Invalid: if ``rules`` are wrong.
         """
         response = await self._call(database, "check_values", RequestKind.READ, text=rules)
-        return InvalidValues(response.invalid, response.examples or {})
+        return InvalidValues(
+            invalid=response.invalid,
+            examples=response.examples or {},
+            oversized=response.oversized,
+            oversized_examples=response.oversized_examples or {},
+        )
 
     async def functions(self, database: str) -> list[dict[str, Any]]:
         """Return the node's server functions, each with ``name`` and ``kind``."""

@@ -207,5 +207,16 @@ def _report_invalid(found: ValueCheckResult) -> None:
         _logger.warn(
             "the rules would refuse {values}; none was removed. For example, {examples}",
             values=counted(found.invalid, "stored value"),
-            examples="; ".join(f"{key}: {reason}" for key, reason in found.examples.items()),
+            examples=_listed(found.examples),
         )
+    if found.oversized:
+        _logger.warn(
+            "max_bytes is exceeded by {values}; a visitor can change such a value only by making it"
+            " short enough. For example, {examples}",
+            values=counted(found.oversized, "stored value"),
+            examples=_listed(found.oversized_examples),
+        )
+
+
+def _listed(examples: dict[str, str]) -> str:
+    return "; ".join(f"{key}: {reason}" for key, reason in examples.items())

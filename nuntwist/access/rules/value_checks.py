@@ -108,12 +108,17 @@ def check(rule: KeyRule, text: bytes, action: str, is_limited: bool) -> None:
     :param is_limited: whether a visitor has sent it, so that ``max_bytes`` applies.
     :raise CommandError: if it is too long or invalid.
     """
-    if is_limited and len(text) > rule.max_bytes and _own_size(rule, text) > rule.max_bytes:
+    if is_limited and is_too_long(rule, text):
         raise _too_long(rule, action)
     if rule.node_fields or rule.schema is not None:
         error = failure_of(rule, text, action)
         if error is not None:
             raise CommandError(error)
+
+
+def is_too_long(rule: KeyRule, text: bytes) -> bool:
+    """Whether a value exceeds ``max_bytes``, so that a visitor could not write it."""
+    return len(text) > rule.max_bytes and _own_size(rule, text) > rule.max_bytes
 
 
 def oversized_array(rule: KeyRule, key: bytes, text: bytes) -> Error | None:

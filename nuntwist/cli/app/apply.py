@@ -38,7 +38,8 @@ def apply(node: RemoteNode, folder: Path, name: str, check: bool, initial: bool)
     Repeating this changes nothing. Functions and pages are not sent: a node loads them with --app.
 
     With --check, change nothing, and exit with 1 if a stored value does not fit the schemas in DIR
-    or a stored job does not fit its functions. This loads .env and the functions.
+    or a stored job does not fit its functions. A value above max_bytes causes only a warning. This
+    loads .env and the functions.
 
     With NUN_OPLOG=postgresql://..., this succeeds without a node if the replica set has no data
     yet, so it can be the release command of the first deployment too.

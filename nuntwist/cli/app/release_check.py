@@ -11,7 +11,7 @@ from typing import Final
 
 from nuntwist import client
 from nuntwist.app import App
-from nuntwist.cli.admin import warn_of_change, warn_of_rules
+from nuntwist.cli.admin import warn_of_change, warn_of_rules, warn_of_sizes
 from nuntwist.cli.output import CliError, printable, remark, say
 from nuntwist.errors import counted
 from nuntwist.jobs.inspection import find_mismatches
@@ -48,13 +48,17 @@ def check_release(calls: client.Admin, name: str, rules: str, app: App | None) -
         say(f"The rules would refuse {counted(values.invalid, 'stored value')}, such as:")
         for key, reason in values.examples.items():
             say(printable(f"  {key}: {reason}"))
+    warn_of_sizes(values)
+    if values.oversized is None:
+        remark("Warning: the node is too old to compare the stored values with max_bytes.")
     stranded = _report_jobs(calls, name, app)
     if values.invalid or stranded:
         raise CliError(
             f"The application does not fit {counted(values.invalid, 'value')} and"
             f" {counted(stranded, 'job')} of {printable(name)}; nothing was changed."
         )
-    say(f"The stored values and jobs of {printable(name)} fit the application.")
+    exception = ", except for max_bytes" if values.oversized else ""
+    say(f"The stored values and jobs of {printable(name)} fit the application{exception}.")
 
 
 def _report_jobs(calls: client.Admin, name: str, app: App | None) -> int:

@@ -15,7 +15,13 @@ from twisted.logger import Logger
 from nuntwist.access.policy import Action
 from nuntwist.access.rule_compatibility import refuse_unreadable
 from nuntwist.access.rules import parser, value_checks
-from nuntwist.access.rules.definitions import Condition, KeyRule, Rules, ranges_of
+from nuntwist.access.rules.definitions import (
+    DEFAULT_MAX_BYTES,
+    Condition,
+    KeyRule,
+    Rules,
+    ranges_of,
+)
 from nuntwist.access.rules.lint import warnings_of, warnings_of_change
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.visitor_policy import (
@@ -47,7 +53,7 @@ STEP_BYTES: Final = 128 << 10
 """The maximum bytes of values that a scan reads before it lets other requests run. ``STEP_KEYS`` is
 the maximum number of keys. One such step takes 1 to 2 ms."""
 NAMED: Final = 10
-"""How many invalid values a report lists by key; the others are only counted."""
+"""How many values of each kind a report lists by key; the others are only counted."""
 RETRY_SECONDS: Final = 1.0
 _DONE: Final = object()
 NO_RULES: Final = Error(ErrorKind.NOT_FOUND, b"this database has no rules")
@@ -176,23 +182,39 @@ class RuleOperations(NodePart):
 
     def find_invalid(self, database: StoredDatabase, rules: Rules) -> Deferred[ValueCheckResult]:
         """Scan a database in the background; fires with the values that violate the rules."""
-        found = ValueCheckResult(0, {})
+        found = ValueCheckResult(0, {}, 0, {})
+        validated = {
+            rule for rule in rules.keys if rule.schema or rule.node_fields or rule.array_filters
+        }
+        limited = {rule for rule in rules.keys if _limits_size(rules, rule)}
+
+        def validate(key: bytes, rule: KeyRule, text: bytes) -> None:
+            error = value_checks.failure_of(rule, text, "write")
+            error = error or value_checks.oversized_array(rule, key, text)
+            found.invalid += error is not None
+            if error is not None and len(found.examples) < NAMED:
+                found.examples[key.decode()] = error.text
+
+        def measure(key: bytes, rule: KeyRule, text: bytes) -> None:
+            if not value_checks.is_too_long(rule, text):
+                return
+            found.oversized += 1
+            if len(found.oversized_examples) < NAMED:
+                limit = f'the rules for "{rule.template.text}" allow {rule.max_bytes}'
+                found.oversized_examples[key.decode()] = f"it has {len(text)} bytes, and {limit}"
 
         def steps() -> Iterator[object]:
-            checked = [
-                rule for rule in rules.keys if rule.schema or rule.node_fields or rule.array_filters
-            ]
+            checked = [rule for rule in rules.keys if rule in validated or rule in limited]
             for step in self._scan(database, rules, checked):
                 if not isinstance(step, tuple):
                     yield step
                     continue
                 key, rule = step
                 text = database.value(key) or b""
-                error = value_checks.failure_of(rule, text, "write")
-                error = error or value_checks.oversized_array(rule, key, text)
-                found.invalid += error is not None
-                if error is not None and len(found.examples) < NAMED:
-                    found.examples[key.decode()] = error.text
+                if rule in validated:
+                    validate(key, rule, text)
+                if rule in limited:
+                    measure(key, rule, text)
 
         return self.scheduler.work(steps()).addCallback(lambda _: found)
 
@@ -269,6 +291,13 @@ class RuleOperations(NodePart):
                         size = 0
                         yield None
             yield None
+
+
+def _limits_size(rules: Rules, rule: KeyRule) -> bool:
+    """Whether the ``max_bytes`` of a rule matters. Its default does not for keys that only back
+    ends write, whose large values would otherwise be reported at every deployment."""
+    writers = rule.conditions["create"] + rule.conditions["update"] + rules.superusers
+    return bool(writers) or rule.max_bytes != DEFAULT_MAX_BYTES
 
 
 def _parse_for(database: StoredDatabase, text: str) -> Rules:

@@ -175,11 +175,16 @@ class AccessCheckResult(Struct):
 
 
 class ValueCheckResult(Struct):
-    """The result of ``check_values``: the number of stored values that violate the rules, and a few
-    examples that map a key to the reason."""
+    """The result of ``check_values``. Each count has a few examples that map a key to the reason.
+
+    :ivar invalid: the number of stored values that the rules would refuse from any writer.
+    :ivar oversized: the number of stored values that exceed ``max_bytes``.
+    """
 
     invalid: int
     examples: dict[str, str]
+    oversized: int
+    oversized_examples: dict[str, str]
 
 
 # -- links -----------------------------------------------------------------------------------------

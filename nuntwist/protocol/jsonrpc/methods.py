@@ -400,8 +400,9 @@ METHODS: Final = {
         "allowed template reason", "For admins: checks an action of a visitor against the rules.",
     ),
     "check_values": Method(
-        CheckValuesParams, _check_values, "[text]", "invalid examples",
-        "For admins: counts the stored values that the rules, or those in `text`, would refuse.",
+        CheckValuesParams, _check_values, "[text]", "invalid examples oversized oversized_examples",
+        "For admins: counts the stored values that the rules, or those in `text`, would refuse,"
+        " and those that exceed `max_bytes`.",
     ),
     "databases": Method(
         NoParams, lambda _: _report("databases"), "", "databases",

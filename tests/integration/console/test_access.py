@@ -125,10 +125,12 @@ def test_check_values_links_to_each_value_that_breaks_the_rules(
     console: Console, admin: Admin
 ) -> None:
     console.node.admin("use-db d tok", "set notes/bad 5", "set notes/good fine")
+    console.node.admin("use-db d tok", f"set notes/long {'x' * 70_000}")
     admin.set_rules("d", RULES)
     page = console.open("data?db=d")
     page.get_by_role("link", name="Check values").click()
     expect(page.get_by_text("would refuse 1 stored value.")).to_be_visible()
+    expect(page.get_by_text("max_bytes is exceeded by 1 stored value.")).to_be_visible()
     page.get_by_role("link", name="notes/bad").click()
     expect(page.get_by_label("Value", exact=True)).to_have_value("5")
 

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from nuntwist.cli.app.apply import store_rules
+from nuntwist.cli.app.release_check import check_release
 from nuntwist.client import NotFound
 from nuntwist.client.admin import InvalidValues
 
@@ -25,3 +26,35 @@ def test_rules_wait_a_limited_time_for_a_new_database(monkeypatch: pytest.Monkey
     calls.set_rules.side_effect = missing
     with pytest.raises(NotFound):
         store_rules(calls, "app", RULES)
+
+
+def node_with_sizes(oversized: int | None) -> Mock:
+    calls = Mock()
+    calls.get_rules.return_value = None
+    calls.jobs.return_value = []
+    examples = {"notes/1": "it has 9 bytes"} if oversized else {}
+    calls.check_values.return_value = InvalidValues(0, {}, oversized, examples)
+    return calls
+
+
+@pytest.mark.parametrize(
+    ("oversized", "warning", "ending"),
+    [
+        (0, "", "fit the application.\n"),
+        (3, "exceeded by 3 stored values", "fit the application, except for max_bytes.\n"),
+        (None, "too old", "fit the application.\n"),
+    ],
+)
+def test_the_check_of_a_release_only_warns_of_sizes(
+    capsys: pytest.CaptureFixture[str], oversized: int | None, warning: str, ending: str
+) -> None:
+    check_release(node_with_sizes(oversized), "app", RULES, None)
+    printed = capsys.readouterr()
+    assert printed.out.endswith(ending)
+    assert warning in printed.err
+    assert ("max_bytes" in printed.err) == bool(warning)
+
+
+def test_storing_rules_warns_of_sizes(capsys: pytest.CaptureFixture[str]) -> None:
+    store_rules(node_with_sizes(1), "app", RULES)
+    assert "  notes/1: it has 9 bytes\n" in capsys.readouterr().err

@@ -131,16 +131,26 @@ class Editor {
   }
 }
 
-/** Show how many stored values the saved rules would refuse. @param {Context} context */
+/** Show how many stored values the saved rules would refuse, and how many exceed `max_bytes`.
+ * @param {Context} context */
 async function checkValues({ db, signal, link }) {
-  /** @type {{invalid: number, examples: Record<string, string>}} */
-  const { invalid, examples } = await db.request("check_values", {}, { signal });
-  if (!invalid) return notice("good", "All stored values fit the saved rules.");
-  const items = Object.entries(examples).map(([key, why]) =>
-    h("li", {}, h("a", { href: link("data", { key }) }, h("code", {}, key)), `: ${why}`),
-  );
-  const text = `The saved rules would refuse ${counted(invalid, "stored value")}.`;
-  return notice("warn", h("strong", {}, text), h("ul", {}, items));
+  const found = await db.request("check_values", {}, { signal });
+  const { invalid, oversized } = found;
+  if (!invalid && !oversized) return notice("good", "All stored values fit the saved rules.");
+  /** @param {string} text @param {Record<string, string>} examples */
+  const report = (text, examples) => {
+    const items = Object.entries(examples).map(([key, why]) =>
+      h("li", {}, h("a", { href: link("data", { key }) }, h("code", {}, key)), `: ${why}`),
+    );
+    return [h("strong", {}, text), h("ul", {}, items)];
+  };
+  const refused = `The saved rules would refuse ${counted(invalid, "stored value")}.`;
+  const parts = invalid ? report(refused, found.examples) : [];
+  if (oversized) {
+    const tooLong = `The visitors' max_bytes is exceeded by ${counted(oversized, "stored value")}.`;
+    parts.push(...report(tooLong, found.oversized_examples));
+  }
+  return notice("warn", ...parts);
 }
 
 /** The unsaved edits of a session, by database. @param {Context["session"]} session */

@@ -245,6 +245,35 @@ def test_new_rules_bring_counts_up_to_date_and_keep_invalid_values() -> None:
     assert site.node.node.catalogue.by_name[b"d"].value(b"$$recount") is None
 
 
+@pytest.mark.parametrize(
+    ("settings", "size", "oversized"),
+    [
+        ('write = "anyone"\nmax_bytes = 100', 100, 0),
+        ('write = "anyone"\nmax_bytes = 100', 101, 12),
+        ("max_bytes = 100", 101, 12),
+        ('update = "anyone"', 70_000, 12),
+        ('read = "anyone"', 70_000, 0),
+    ],
+)
+def test_values_above_max_bytes_are_counted_but_are_not_invalid(
+    settings: str, size: int, oversized: int
+) -> None:
+    site = Site("")
+    for number in range(12):
+        site.set({f"notes/{number}": "x" * size})
+    rules = f'[auth]\nanonymous = "9/hour"\n[keys."notes/{{id}}"]\n{settings}'
+    found = site.admin.call("check_values", text=rules)
+    assert (found["invalid"], found["oversized"]) == (0, oversized)
+    assert len(found["oversized_examples"]) == min(oversized, 10)
+
+
+def test_the_fields_of_the_node_do_not_make_a_stored_value_oversized() -> None:
+    site = Site("")
+    site.set({"notes/full": {"a": "x" * 92, "at": 1}, "notes/long": {"a": "x" * 93, "at": 1}})
+    found = site.admin.call("check_values", text='[keys."notes/{id}"]\nmax_bytes=100\ncreated="at"')
+    assert list(found["oversized_examples"]) == ["notes/long"]
+
+
 def test_values_are_checked_against_rules_that_are_not_stored() -> None:
     site = Site("")
     site.set({"questions/1": {"text": "a", "votes": 7}, "questions/bad": 1})
