@@ -5,8 +5,9 @@
 :class:`TwistdNode`, which handles what is special about twistd:
 
 - Logging. twistd uses the ILogObserver of the application, if there is one. ``setServiceParent``
-  sets it, so that even the first line has nuntwist's format. ``--logger`` is left alone;
-  ``--syslog``, ``--logfile`` and the ``twistd.log`` of a daemon are written in that format.
+  sets it, so that even the first line has nuntwist's format. ``--syslog``, ``--logfile`` and the
+  ``twistd.log`` of a daemon are written in that format. ``--logger`` is left alone, and the
+  observer of a .tac file is kept (:mod:`nuntwist.server.tac_observer`).
 - Errors. A start that fails ends with one sentence and exit status 1.
 - The pid file. In the foreground there is none by default, because a file left by a killed
   container would prevent the next start. A lock already keeps two nodes from using the same data
@@ -34,7 +35,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, TextIO
 
 from twisted.application.service import IProcess, IService, MultiService
-from twisted.logger import ILogObserver, Logger, LogLevel
+from twisted.logger import Logger, LogLevel
 from twisted.python import usage
 from twisted.python.components import Componentized
 from twisted.python.logfile import LogFile
@@ -51,6 +52,7 @@ from nuntwist.server.logger import (
     write_unbuffered,
 )
 from nuntwist.server.python_logging import capture_python_logging
+from nuntwist.server.tac_observer import TacObserver
 from nuntwist.settings import Setting
 
 if TYPE_CHECKING:
@@ -180,6 +182,8 @@ class TwistdNode(MultiService):
         self._program_files = list(filter(_is_readable, (sys.executable, re.__file__, __file__)))
         self._file = output if isinstance(output, LogFile) else None
         self._writer: LineWriter | None = None
+        self._tac_observer: TacObserver | None = None
+        self._echoes_failure = self._file is not None
         if output is not None:
             if isinstance(output, LogFile):
                 output = output.write
@@ -199,7 +203,7 @@ class TwistdNode(MultiService):
     def setServiceParent(self, parent: Any) -> None:
         """Join the application, and set its ``ILogObserver``."""
         if self._writer is not None and isinstance(parent, Componentized):
-            parent.setComponent(ILogObserver, self.observer)
+            self._tac_observer = TacObserver.install(parent, self.observer)
             # Close the log writer only at exit, because lines are still logged after the reactor
             # has stopped, and when startup fails.
             atexit.register(self._writer.close)
@@ -212,13 +216,24 @@ class TwistdNode(MultiService):
         self._is_open = True
         if self._writer is not None:
             self._writer.start()
-            capture_python_logging(self.observer)
+            self._capture_logging()
         if self._file is not None and self._uid is not None:
             _give_file_to(self._file.path, self._uid)
         for warning in self._warnings:
             self._logger.warn("{problem}", problem=warning, log_kind=warning)
         with self._failing_clearly():
             super().privilegedStartService()
+
+    def _capture_logging(self) -> None:
+        tac = self._tac_observer
+        if tac is None:
+            capture_python_logging(self.observer)
+            return
+        tac.start()
+        if tac.chosen is not tac.default:
+            # The observer of the .tac file may write to the same path, so do not rotate that file.
+            self._file = None
+            self._echoes_failure = True
 
     def startService(self) -> None:
         """Start the node. Under ``twist``, which never calls ``privilegedStartService``,
@@ -262,7 +277,7 @@ class TwistdNode(MultiService):
             yield
         except StartError as error:
             self._logger.critical("{sentence}", sentence=str(error))
-            if self._file is not None:
+            if self._echoes_failure:
                 print(error, file=sys.__stderr__)
             raise StartFailed(str(error)) from None
 

@@ -28,6 +28,7 @@ In reading order:
 - ``backends`` creates the storage and the log; ``plugin_backends`` wraps those of a plugin.
 - ``deployment`` stores a rules file when a single node starts.
 - ``logger`` writes the server log and the audit file; ``python_logging`` adds ``logging`` to it.
+- ``tac_observer`` sends the server log to the observer of a .tac file instead.
 - ``ready_notice`` announces that the node serves clients; ``notify`` sends that to systemd, to
   ``nun-db dev`` or to a pytest fixture.
 - ``deleted_files`` detects that files of the data directory were deleted.

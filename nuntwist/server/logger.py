@@ -398,12 +398,7 @@ def record_of(event: LogEvent) -> dict[str, Any]:
     if older and isinstance(failure, Failure):
         message = str(event.get("why") or "Unhandled error")
     else:
-        # Hide secret fields in the event as well as in the format string, because Twisted prints
-        # all fields if it cannot format the message.
-        safe = {key: HIDDEN if _SECRET_NAME.search(key) else event[key] for key in event}
-        if isinstance(event.get("log_format"), str):
-            safe["log_format"] = _SECRET_FIELD.sub(HIDDEN, event["log_format"])
-        message = formatEvent(safe)
+        message = formatEvent(_without_secrets(event))
     if not message and not isinstance(failure, Failure):
         return {}
     level = event.get("log_level") or LogLevel.info
@@ -429,6 +424,26 @@ def record_of(event: LogEvent) -> dict[str, Any]:
     if event.get("log_traceback"):
         record["traceback"] = event["log_traceback"]
     return record
+
+
+def for_other_observer(event: LogEvent) -> LogEvent:
+    """Copy an event for an observer that neither hides secrets nor knows ``log_traceback``."""
+    safe = _without_secrets(event)
+    if event.get("log_extra"):
+        safe["log_extra"] = _fields(event["log_extra"])
+    if event.get("log_traceback") and "log_failure" not in event:
+        safe["log_format"] = f"{safe.get('log_format') or ''}\n{{log_traceback}}"
+        safe["log_traceback"] = event["log_traceback"].rstrip("\n")
+    return safe
+
+
+def _without_secrets(event: LogEvent) -> LogEvent:
+    # Hide secret fields in the event as well as in the format string, because Twisted prints all
+    # fields if it cannot format the message.
+    safe = {key: HIDDEN if _SECRET_NAME.search(key) else event[key] for key in event}
+    if isinstance(event.get("log_format"), str):
+        safe["log_format"] = _SECRET_FIELD.sub(HIDDEN, event["log_format"])
+    return safe
 
 
 def _fields(event: LogEvent) -> dict[str, Any]:

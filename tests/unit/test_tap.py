@@ -179,6 +179,26 @@ def test_the_application_gets_our_log_observer(made: list[FakeNode]) -> None:
     assert service.parent is IService(application)
 
 
+def test_the_observer_of_a_tac_file_is_kept_and_its_file_is_not_rotated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tap, "LineWriter", writer := Mock())
+    monkeypatch.setattr("nuntwist.server.tac_observer.capture_python_logging", Mock())
+    monkeypatch.setattr("signal.signal", set_handler := Mock())
+    monkeypatch.setattr("signal.getsignal", lambda _: None)
+    application = Application("x")
+    events: list[dict[str, Any]] = []
+    application.setComponent(ILogObserver, events.append)
+    with closing(LogFile.fromFullPath(str(tmp_path / "twistd.log"))) as file:
+        service = tap.TwistdNode(FakeNode(NodeConfig()), NodeConfig(), file)
+        service.setServiceParent(application)
+        service.startService()
+    Logger(observer=application.getComponent(ILogObserver)).info("hello")
+    assert list(map(formatEvent, events)) == ["hello"]
+    set_handler.call_args.args[1]()
+    writer.return_value.call.assert_not_called()
+
+
 @pytest.mark.parametrize("twistd", [{"syslog": 1, "logger": "x"}, {"logger": "x"}])
 def test_a_logger_chosen_with_twistd_stays(made: list[FakeNode], twistd: dict[str, Any]) -> None:
     application = Application("x")

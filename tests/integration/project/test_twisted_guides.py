@@ -55,6 +55,14 @@ def test_the_guide_to_twistd(tmp_path: Path) -> None:
     with serving(tmp_path, start_tac, ready=free_space.partition("…")[2]):
         run(tmp_path, """nun-db call -d app roll '{"sides": 6}'""")
 
+    tac, own_observer = blocks(ROOT / "docs/guide/twistd.md", "python")
+    (tmp_path / "node.tac").write_text(tac.replace("\nmake_tac", f"\n{own_observer}make_tac"))
+    try:
+        run(tmp_path, "twistd --pidfile node.pid -y node.tac")
+    finally:
+        run(tmp_path, stop)
+    assert_shows((tmp_path / "own.log").read_text(), listening)
+
 
 def test_the_guide_to_plugins(tmp_path: Path) -> None:
     commands, (refused, raised, passed, refused_again) = prepare("plugins.md", tmp_path)
