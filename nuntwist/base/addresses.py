@@ -25,6 +25,7 @@ NOWHERE = "restore-app.invalid:3014"
 """The address of the private node that restores into an engine. No other node dials it."""
 _OFF = frozenset({"", "off", "none"})
 _HOST_PORT = re.compile(r"(?P<host>\[[^\[\]]*\]|[^:\[\]=]*):(?P<port>[0-9]+)")
+_TLS_IPV6 = re.compile(r"\Atls:(\[[^\[\]]*\])")
 _HOST_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
 _CREDENTIALS = re.compile(r"\A(\s*[\w+.-]+://)?+(?:[^:]*+:.*|[^/]*)@", re.DOTALL)
 _TYPES = frozenset({"tcp", "tcp6", "ssl", "unix", "systemd", "haproxy"})
@@ -82,6 +83,12 @@ def client_endpoint(address: str, seconds: int) -> str:
             raise ValueError("an address must look like host:port, or tls:host:port")
         port = _port(arguments[2])
         endpoint = address if "timeout" in named else f"{address}:timeout={seconds}"
+        if ":" in arguments[1] and "endpoint" not in named:
+            # Twisted's parser rejects an IPv6 address, unless it is given the TCP endpoint too.
+            below = f"tcp:{quote(arguments[1])}:{port}:timeout={named.get('timeout', seconds)}"
+            if "bindAddress" in named:
+                below += f":bindAddress={quote(named['bindAddress'])}"
+            endpoint += f":endpoint={quote(below)}"
     if not port:
         raise ValueError("port 0 cannot be connected to")
     return endpoint
@@ -90,10 +97,11 @@ def client_endpoint(address: str, seconds: int) -> str:
 def parse_peer(text: str) -> str:
     """Validate the address of a node, and return it without surrounding spaces.
 
-    :param text: see :func:`client_endpoint`.
+    :param text: see :func:`client_endpoint`. The brackets of ``tls:[::1]:3014`` are converted to
+        the escapes of an endpoint string, which is the form that is sent to other nodes.
     :raise ValueError: if the address is invalid, or cannot be sent in a handshake.
     """
-    address = text.strip()
+    address = _TLS_IPV6.sub(lambda found: f"tls:{quote(_host(found[1]))}", text.strip())
     client_endpoint(address, 1)
     if not re.fullmatch("[!-~]{1,255}", address):
         raise ValueError("the address of a node is at most 255 plain characters without a space")
@@ -224,9 +232,14 @@ def _host(text: str) -> str:
             return str(ipaddress.IPv4Address(text))
     except ValueError:
         raise ValueError("the host is not an IP address") from None
-    if not _HOST_NAME.fullmatch(text):
+    if not is_host_name(text):
         raise ValueError("the host is neither a name nor an IP address")
     return text
+
+
+def is_host_name(text: str) -> bool:
+    """Whether a text has the syntax of a host name."""
+    return bool(_HOST_NAME.fullmatch(text))
 
 
 def ip_address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
