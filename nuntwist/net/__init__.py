@@ -18,6 +18,7 @@ websocket          clients that send text frames
 websocket_frames   reads small frames in bulk, and inflates compressed messages
 http               REST, classic commands in a POST, files for browsers, monitoring
 listeners          opens the ports of a node
+bind_addresses     the IPv4 and IPv6 addresses on which those ports are opened
 connection_limits  limits on the number, buffer memory and time of all connections
 interfaces         what those limits need from a connection
 buffer_memory      counts the input and output that connections hold

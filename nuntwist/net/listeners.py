@@ -75,6 +75,15 @@ class InheritedUnixPort(UnixPort):
         tcp.Port.connectionLost(self, reason)
 
 
+class Ipv6OnlyPort(FastPort):
+    """A port on ``[::]`` that leaves IPv4 to another socket."""
+
+    def createInternetSocket(self) -> socket.socket:
+        created: socket.socket = super().createInternetSocket()
+        created.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        return created
+
+
 class PortFactory:
     """Wraps a protocol factory, and refuses connections over a limit or from untrusted proxies.
 
@@ -187,6 +196,7 @@ class ListeningReactor:
     :param proxied: whether only trusted proxies may connect, with the PROXY protocol.
     :param peer_ca: the path of the CA certificates that verify other nodes; empty for none.
     :param inherited: the descriptor of a listening socket, which is used instead of a new one.
+    :param ipv6_only: whether a new TCP socket leaves IPv4 to another one.
     :ivar contexts: the keys and certificates of ports with TLS.
     """
 
@@ -198,8 +208,10 @@ class ListeningReactor:
         spare: bool = False,
         peer_ca: str = "",
         inherited: int | None = None,
+        ipv6_only: bool = False,
     ) -> None:
         self._inherited = inherited
+        self._tcp_port = Ipv6OnlyPort if ipv6_only else FastPort
         self._reactor = reactor
         self._wrap = lambda factory: PortFactory(factory, policy, proxied, spare)
         self._peer_ca = peer_ca
@@ -209,7 +221,7 @@ class ListeningReactor:
         return getattr(self._reactor, name)
 
     def listenTCP(self, port: int, factory: Any, **options: Any) -> Any:
-        return self._listen(FastPort, port, factory, **options)
+        return self._listen(self._tcp_port, port, factory, **options)
 
     def listenUNIX(self, address: str, factory: Any, **options: Any) -> Any:
         return self._listen(UnixPort, address, factory, **options)
@@ -315,6 +327,7 @@ class Listeners(Service):
         nodes: bool = False,
         inherited: int | None = None,
         reserved: ReservedPort | None = None,
+        ipv6_only: bool = False,
     ) -> IListeningPort:
         """Listen on an endpoint.
 
@@ -324,6 +337,7 @@ class Listeners(Service):
             certificate requested, because a browser would prompt its user for one.
         :param inherited: the descriptor of the socket that the parent process has opened for it.
         :param reserved: the endpoint as it was prepared while the process had its privileges.
+        :param ipv6_only: whether the endpoint leaves IPv4 to another one on the same port.
         :raise StartError: if it cannot be listened on.
         """
         below = endpoint.removeprefix(PROXIED)
@@ -335,6 +349,7 @@ class Listeners(Service):
             spare=spare,
             peer_ca=peer_ca,
             inherited=inherited if reserved is None else reserved.detach(),
+            ipv6_only=ipv6_only,
         )
         if inherited is not None and below.startswith("systemd:"):
             # The socket is inherited, and only the parent process has systemd's environment

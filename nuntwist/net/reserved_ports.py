@@ -15,6 +15,7 @@ from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import PROXIED
+from nuntwist.net.bind_addresses import ResolvedEndpoints
 
 PRIVILEGED_PORTS: Final = range(1, 1024)
 
@@ -23,9 +24,12 @@ class ReservedPort:
     """Stands in for the reactor while an endpoint listens, and repeats that call later.
 
     A failure is kept until :meth:`listen`, so that it is reported like that of any other endpoint.
+
+    :param ipv6_only: whether the socket leaves IPv4 to another one.
     """
 
-    def __init__(self, endpoint: str) -> None:
+    def __init__(self, endpoint: str, ipv6_only: bool = False) -> None:
+        self._ipv6_only = ipv6_only
         self._socket: socket.socket | None = None
         self._failures: list[Failure] = []
         self._port = 0
@@ -48,6 +52,8 @@ class ReservedPort:
         address = socket.getaddrinfo(host, port, family)[0][4]
         with socket.socket(family) as bound:
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if self._ipv6_only:
+                bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             bound.bind(address)
             self._socket = bound.dup()
 
@@ -73,10 +79,10 @@ class ReservedPort:
             self._socket.close()
 
 
-def reserve_ports(*endpoints: str) -> dict[str, ReservedPort]:
+def reserve_ports(endpoints: ResolvedEndpoints) -> dict[str, ReservedPort]:
     """Reserve the TCP and TLS endpoints. A unix socket is a file, so the final user creates it."""
     return {
-        endpoint: ReservedPort(endpoint.removeprefix(PROXIED))
+        endpoint: ReservedPort(endpoint.removeprefix(PROXIED), endpoints.is_ipv6_only(endpoint))
         for endpoint in set(endpoints)
         if endpoint.removeprefix(PROXIED).startswith(("tcp:", "tcp6:", "ssl:"))
     }

@@ -13,6 +13,7 @@ from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import wait_while
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError, reason_of
+from nuntwist.net.bind_addresses import ResolvedEndpoints
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.handlers import HttpHandler
 from nuntwist.net.http.monitoring import Monitoring, host_metrics
@@ -61,7 +62,6 @@ class ClientPorts:
         clock: IClock,
         logger: Logger,
     ) -> None:
-        self._config = config
         self._node = node
         self._policy = policy
         self._clock = clock
@@ -112,7 +112,12 @@ class ClientPorts:
         self._http.frames = self._websocket
         self._metrics = HttpSite(self.monitoring, policy, clock, body_limit=0, pipeline=pipeline)
 
-    def listen(self, inherited: Iterator[int], reserved_ports: dict[str, ReservedPort]) -> None:
+    def listen(
+        self,
+        resolved: ResolvedEndpoints,
+        inherited: Iterator[int],
+        reserved_ports: dict[str, ReservedPort],
+    ) -> None:
         """Listen on every configured endpoint.
 
         :param inherited: in a worker, the descriptors of the listening sockets.
@@ -120,12 +125,11 @@ class ClientPorts:
             from this dictionary when it is used.
         :raise StartError: if an endpoint cannot be opened.
         """
-        config = self._config
         plan = (
-            ("TCP", "NUN_TCP_ADDR", config.tcp_endpoints, self._tcp),
-            ("WebSocket", "NUN_WS_ADDR", config.websocket_endpoints, self._websocket),
-            ("HTTP", "NUN_HTTP_ADDR", config.http_endpoints, self._http),
-            ("metrics", "NUN_METRICS_ADDR", config.metrics_endpoints, self._metrics),
+            ("TCP", "NUN_TCP_ADDR", resolved.tcp, self._tcp),
+            ("WebSocket", "NUN_WS_ADDR", resolved.websocket, self._websocket),
+            ("HTTP", "NUN_HTTP_ADDR", resolved.http, self._http),
+            ("metrics", "NUN_METRICS_ADDR", resolved.metrics, self._metrics),
         )
         for what, variable, endpoints, factory in plan:
             accepts_peers = factory is self._tcp
@@ -142,6 +146,7 @@ class ClientPorts:
                     accepts_peers,
                     descriptor,
                     reserved,
+                    ipv6_only=resolved.is_ipv6_only(endpoint),
                 )
                 self._logger.info(
                     "listening for {what} on {address}", what=what, address=listening_name(port)

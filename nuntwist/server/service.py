@@ -13,7 +13,7 @@ import random
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from twisted.application.service import MultiService, Service
@@ -45,6 +45,7 @@ from nuntwist.errors import (
 from nuntwist.files.stores import open_store
 from nuntwist.files.transfers import FILE_THREADS
 from nuntwist.interfaces import Engine, IOplog
+from nuntwist.net.bind_addresses import ResolvedEndpoints, resolve_endpoints
 from nuntwist.net.clock import ConnectingReactor, MonotonicClock
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.listeners import share_port
@@ -169,16 +170,14 @@ class DatabaseService(MultiService):
 
     # -- starting ----------------------------------------------------------------------------
 
+    @cached_property
+    def _endpoints(self) -> ResolvedEndpoints:
+        return resolve_endpoints(self.config)
+
     def privilegedStartService(self) -> None:
         """Bind the ports that need root, and read the TLS keys. This touches no data, and runs no
         code of the application. :meth:`startService` reports a failure."""
-        config = self.config
-        self._reserved_ports = reserve_ports(
-            *config.tcp_endpoints,
-            *config.websocket_endpoints,
-            *config.http_endpoints,
-            *config.metrics_endpoints,
-        )
+        self._reserved_ports = reserve_ports(self._endpoints)
         self._had_privileged_start = True
         super().privilegedStartService()
 
@@ -538,7 +537,7 @@ class DatabaseService(MultiService):
         self.add_child(self.ports.listeners)
         # The ports must also be closed if the start fails.
         self.closing.callback(self.ports.listeners.stopService)
-        self.ports.listen(self._inherited, self._reserved_ports)
+        self.ports.listen(self._endpoints, self._inherited, self._reserved_ports)
 
     def _add_workers(self, config: NodeConfig) -> None:
         node = self.node
@@ -560,6 +559,11 @@ class DatabaseService(MultiService):
             theirs = reader_config(config, f"127.0.0.1:{port.getHost().port}")
             theirs = replace(theirs, election_timeout_ms=WORKER_TIMEOUT_MS)
         theirs = replace(theirs, max_memory=node.limits.memory, total_memory=self._budget.total)
+        # A worker needs one endpoint for each socket that it inherits, so it looks up no names.
+        endpoints = self._endpoints
+        theirs = replace(
+            theirs, websocket_endpoints=endpoints.websocket, http_endpoints=endpoints.http
+        )
         load_file = create_load_file(config.workers)
         self.closing.callback(os.close, load_file)
         loads = LoadTable(load_file)

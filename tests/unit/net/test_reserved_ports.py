@@ -45,6 +45,14 @@ def test_a_low_port_is_bound_only_on_its_interface(
     assert bound == [(family, host, 80)]
 
 
+def test_a_low_port_can_leave_ipv4_to_another_socket(monkeypatch: pytest.MonkeyPatch) -> None:
+    opened = MagicMock()
+    monkeypatch.setattr(socket, "socket", opened)
+    ReservedPort("tcp6:80", ipv6_only=True)
+    reserved = opened.return_value.__enter__.return_value
+    reserved.setsockopt.assert_any_call(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+
+
 def test_only_ports_that_need_root_are_bound_early(bound: list[tuple[Any, ...]]) -> None:
     for port in (0, 1, 1023, 1024):
         ReservedPort(f"tcp:{port}")
