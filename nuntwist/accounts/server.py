@@ -114,7 +114,8 @@ def _repeat(function: Callable[[], None]) -> None:
 def _listen(application: Any, address: str, listener: socket.socket | None) -> Any:
     # Waitress has no option for this, and creates a server for each address of a host name.
     HTTPChannel.parser_class = ReducingParser
-    where: dict[str, Any] = {"listen": address} if listener is None else {"sockets": [listener]}
+    addresses = address.replace(",", " ")
+    where: dict[str, Any] = {"listen": addresses} if listener is None else {"sockets": [listener]}
     try:
         return create_server(
             application,

@@ -12,7 +12,7 @@ from typing import Final
 
 import click
 
-from nuntwist.base.addresses import ip_address, is_local
+from nuntwist.base.addresses import host_and_port, ip_address, is_host_name, is_local
 from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.output import CliError, printable, remark
 from nuntwist.cli.serve import restart_loop
@@ -39,7 +39,7 @@ _UNSUPPORTED: Final = (
 @click.option(
     "--port", default=3013, envvar="PORT", type=click.IntRange(1, 65_535), help="The port  [PORT]"
 )
-@click.option("--bind", default="0.0.0.0", metavar="IP", help="The address to listen on")
+@click.option("--bind", default="0.0.0.0", metavar="HOST", help="The address to listen on")
 def serve(folder: Path, name: str, port: int, bind: str) -> None:
     """Run the application in DIR in production, with its accounts, on one port.
 
@@ -86,12 +86,15 @@ def _how_to_build(folder: Path) -> str:
 def addresses(bind: str, port: int) -> tuple[str, str]:
     """Return the address that the node listens on, and the URL at which this machine reaches it.
 
-    :raise CliError: if ``bind`` is not an IP address.
+    :raise CliError: if ``bind`` is neither an IP address nor a host name.
     """
-    address = ip_address(bind)
+    address = ip_address(bind.removeprefix("[").removesuffix("]"))
     if address is None:
-        raise CliError("--bind must be an IP address, such as 0.0.0.0 or ::.")
-    host = f"[{address}]" if address.version == 6 else str(address)
+        if not is_host_name(bind):
+            raise CliError("--bind must be a host name or an IP address, such as 0.0.0.0 or ::.")
+        host = bind
+    else:
+        host = f"[{address}]" if address.version == 6 else str(address)
     local_host = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}.get(host, host)
     return f"{host}:{port}", f"http://{local_host}:{port}"
 
@@ -119,8 +122,7 @@ def node_environment(given: Mapping[str, str], address: str) -> dict[str, str]:
     config = make_config({"app": os.curdir}, environment)
     if is_instance:
         check_instance_settings(config, environment)
-    port = address.rpartition(":")[2]
-    others = [text for text in config.http_endpoints if text.split(":")[:2] != ["tcp", port]]
+    others = [text for text in config.http_endpoints if not _is_replaced(text, address)]
     environment["NUN_HTTP_ADDR"] = ",".join([address, *others])
     environment["NUN_DBS_DIR"] = os.path.abspath(config.dbs_dir)
     environment["NUN_DEPLOY_RULES"] = given.get("NUN_DEPLOY_RULES") or "single-node"
@@ -128,6 +130,13 @@ def node_environment(given: Mapping[str, str], address: str) -> dict[str, str]:
     environment.pop("NOTIFY_SOCKET", None)
     _refuse_weak_password(make_config({"app": os.curdir}, environment))
     return environment
+
+
+def _is_replaced(endpoint: str, address: str) -> bool:
+    """Whether the address of ``serve`` takes the place of an endpoint of ``NUN_HTTP_ADDR``."""
+    host, _, port = address.rpartition(":")
+    adds_ipv6 = host == "0.0.0.0" and (host_and_port(endpoint) or "").startswith("[")
+    return endpoint.split(":")[:2] == ["tcp", port] and not adds_ipv6
 
 
 def _refuse_weak_password(config: NodeConfig) -> None:

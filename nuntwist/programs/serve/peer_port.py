@@ -9,7 +9,7 @@ from __future__ import annotations
 import socket
 from dataclasses import dataclass
 
-from nuntwist.base.addresses import ip_address, join_address
+from nuntwist.base.addresses import host_and_port, ip_address, join_address
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.server.replicas import peer_factory
@@ -70,7 +70,8 @@ def external_address(config: NodeConfig, local_host: str | None) -> str:
     if host not in ("0.0.0.0", "[::]"):
         return config.node_address
     private_host = _private(local_host)
-    if host == "0.0.0.0" and ":" in private_host:
+    has_ipv6 = f"[::]:{port}" in map(host_and_port, config.tcp_endpoints)
+    if ":" in private_host and not has_ipv6:
         raise StartError(f"NUN_TCP_ADDR does not include the address {private_host}. {_REMEDY}")
     return join_address(private_host, port)
 

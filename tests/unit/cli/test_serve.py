@@ -62,8 +62,18 @@ def test_a_configured_listener_stays_unless_it_has_the_same_port(port: int, othe
 
 def test_a_wildcard_address_is_reached_on_loopback() -> None:
     assert serve.addresses("::", 80) == ("[::]:80", "http://[::1]:80")
+    assert serve.addresses("app.internal", 80) == ("app.internal:80", "http://app.internal:80")
     with pytest.raises(CliError, match="IP address"):
-        serve.addresses("example.com", 80)
+        serve.addresses("example.com:80", 80)
+
+
+@pytest.mark.parametrize(
+    ("address", "other"),
+    [("0.0.0.0:80", r",tcp:80:interface=\:\:"), ("[::]:80", ""), ("127.0.0.1:80", "")],
+)
+def test_ipv6_can_be_added_to_the_default_address(address: str, other: str) -> None:
+    settings = SETTINGS | {"NUN_HTTP_ADDR": "0.0.0.0:80,[::]:80"}
+    assert serve.node_environment(settings, address)["NUN_HTTP_ADDR"] == address + other
 
 
 def test_a_short_password_is_accepted_only_where_no_other_machine_can_try_it() -> None:
