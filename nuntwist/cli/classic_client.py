@@ -26,6 +26,7 @@ from urllib.parse import SplitResult, urlsplit
 import click
 
 from nuntwist.base.addresses import has_credentials
+from nuntwist.base.sockets import open_socket
 from nuntwist.cli.output import CliError
 from nuntwist.protocol.classic.fixed_texts import INVALID_AUTH, NO_SUCH_RESTORE, VALID_AUTH
 
@@ -104,16 +105,15 @@ def open_connection(
 def _connect(url: SplitResult, tls: ssl.SSLContext | None, timeout: float) -> HTTPConnection:
     has_proxy = any(name.lower() in ("http_proxy", "https_proxy") for name in os.environ)
     host = url.hostname or ""
-    port = url.port
+    port = url.port or (80 if tls is None else 443)
     connection = (
         HTTPConnection(host, port, timeout=timeout)
         if tls is None
         else HTTPSConnection(host, port, timeout=timeout, context=tls)
     )
-    if has_proxy and (tunnel := _tunnel(url, timeout)):
-        connection.sock = tls.wrap_socket(tunnel, server_hostname=host) if tls else tunnel
-    else:
-        connection.connect()
+    connected = (_tunnel(url, timeout) if has_proxy else None) or open_socket(host, port, timeout)
+    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection.sock = tls.wrap_socket(connected, server_hostname=host) if tls else connected
     return connection
 
 
@@ -130,7 +130,7 @@ def _tunnel(url: SplitResult, timeout: float) -> socket.socket | None:
     if proxy is None:
         return None
     try:
-        with socket.create_connection((proxy.host, proxy.port), timeout) as tunnel:
+        with open_socket(proxy.host, proxy.port, timeout) as tunnel:
             tunnel.sendall(proxy.request)
             response = b""
             while not proxy.is_open(response):

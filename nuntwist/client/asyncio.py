@@ -46,6 +46,7 @@ from nuntwist.client.files.reader import AsyncFile
 from nuntwist.client.health import HEALTH_SECONDS, HealthCheck
 from nuntwist.client.proxy import MAX_RESPONSE, Proxy
 from nuntwist.client.requests import Reply
+from nuntwist.client.sockets import open_socket
 from nuntwist.client.watches import Stream
 
 __all__ = ["Admin", "AsyncFile", "Database", "Stream", "connect"]
@@ -238,12 +239,9 @@ async def _connect(
     """Connect a protocol to a node, and raise ``OSError`` if that fails."""
     create = asyncio.get_running_loop().create_connection
     tls = tls if uri.secure else None
-    if proxy is None:
-        transport, _ = await create(lambda: protocol, uri.host, uri.port, ssl=tls)
-    else:
-        tunnel = await _tunnel(proxy)
-        name = uri.host if tls else None
-        transport, _ = await create(lambda: protocol, sock=tunnel, ssl=tls, server_hostname=name)
+    name = uri.host if tls else None
+    connected = await (open_socket(uri.host, uri.port) if proxy is None else _tunnel(proxy))
+    transport, _ = await create(lambda: protocol, sock=connected, ssl=tls, server_hostname=name)
     return transport
 
 
@@ -253,29 +251,19 @@ async def _tunnel(proxy: Proxy) -> socket.socket:
     :raise OSError: with a message that names the proxy.
     """
     loop = asyncio.get_running_loop()
-    problem = OSError("it has no address")
     try:
-        found = await loop.getaddrinfo(proxy.host, proxy.port, type=socket.SOCK_STREAM)
+        with ExitStack() as unless_open:
+            tunnel = unless_open.enter_context(await open_socket(proxy.host, proxy.port))
+            await loop.sock_sendall(tunnel, proxy.request)
+            response = b""
+            while not proxy.is_open(response):
+                if not (data := await loop.sock_recv(tunnel, MAX_RESPONSE)):
+                    raise OSError("it has closed the connection")
+                response += data
+            unless_open.pop_all()
+            return tunnel
     except OSError as error:
-        found = []
-        problem = error
-    for family, kind, _, _, address in found:
-        try:
-            with ExitStack() as unless_open:
-                tunnel = unless_open.enter_context(socket.socket(family, kind, socket.IPPROTO_TCP))
-                tunnel.setblocking(False)
-                await loop.sock_connect(tunnel, address)
-                await loop.sock_sendall(tunnel, proxy.request)
-                response = b""
-                while not proxy.is_open(response):
-                    if not (data := await loop.sock_recv(tunnel, MAX_RESPONSE)):
-                        raise OSError("it has closed the connection")
-                    response += data
-                unless_open.pop_all()
-                return tunnel
-        except OSError as error:
-            problem = error
-    raise OSError(f"{proxy}: {_reason(problem)}")
+        raise OSError(f"{proxy}: {_reason(error)}") from None
 
 
 class _Inflation(ClientPerMessageDeflateFactory):

@@ -276,6 +276,9 @@ class _Driver:
         factory: Any = WebSocketClientFactory(url, reactor=self._reactor)
         factory.noisy = False
         factory.protocol = lambda: socket
+        if ":" in factory.host:
+            # Autobahn would write an IPv6 address into the Host header without its brackets.
+            factory.host = f"[{factory.host}]"
         # Disable Autobahn's timeouts, which use the global reactor; ``ReconnectingSession`` has its
         # own.
         factory.setProtocolOptions(

@@ -14,6 +14,7 @@ import base64
 import itertools
 import json
 import re
+import socket
 import ssl
 import threading
 from collections import deque
@@ -33,6 +34,8 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorFromThreads
 from zope.interface import implementer
 
+from nuntwist.base.addresses import join_address
+from nuntwist.base.sockets import open_socket
 from nuntwist.errors import EngineRefuses, EngineUnavailable, StartError
 from nuntwist.interfaces import MAX_ENTRY, Engine, ISharedLog, ISharedLogKind, LogPage
 
@@ -159,6 +162,18 @@ def _explain(error: BaseException) -> str:
     if isinstance(error, TimeoutError):
         return "no response in time"
     return str(error).removeprefix("nats: ") or type(error).__name__
+
+
+def _reachable_url(server: str) -> str:
+    """Return the URL of a server. If its name has both IPv4 and IPv6 addresses, replace the name
+    with one that accepts connections, because nats-py never gets past an address that is silent."""
+    url = urlsplit(server)
+    host = url.hostname or ""
+    families = {family for family, *_ in socket.getaddrinfo(host, None)}
+    if len(families) == 1:
+        return server
+    with open_socket(host, url.port or 0, CONNECT_TIMEOUT) as probe:
+        return f"{url.scheme}://{join_address(*probe.getpeername()[:2])}"
 
 
 class _Connection:
@@ -325,8 +340,10 @@ class _Connection:
                 self.permission_error = f" ({_explain(error)})"
 
         self.permission_error = ""
+        choosing = asyncio.to_thread(_reachable_url, server)
         await client.connect(
-            server,
+            await asyncio.wait_for(choosing, 2 * CONNECT_TIMEOUT),
+            tls_hostname=urlsplit(server).hostname,
             name=self.prefix,
             inbox_prefix=f"{self.prefix}.inbox",
             allow_reconnect=False,

@@ -87,11 +87,11 @@ def test_a_transfer_reaches_a_local_node_without_the_proxy_and_closes_its_socket
 ) -> None:
     socket = Mock(wraps=wire, setsockopt=Mock())
     connect = Mock(return_value=socket)
-    monkeypatch.setattr("socket.create_connection", connect)
+    monkeypatch.setattr("nuntwist.cli.classic_client.open_socket", connect)
     monkeypatch.setenv("http_proxy", "proxy.example:3128")
     with RemoteNode(URL.geturl(), "", "", ca_file=None, timeout=1.0).pinned() as node:
         assert node.send(LOGIN) == "valid auth\n"
-    assert connect.call_args.args[0] == ("localhost", 80)
+    assert connect.call_args.args[:2] == ("localhost", 80)
     socket.close.assert_called_once()
 
 
