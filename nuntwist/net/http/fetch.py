@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import zlib
 from typing import Any, Final
-from urllib.parse import urljoin
+from urllib.parse import urljoin, urlsplit
 
+from treq import content
 from treq.client import HTTPClient
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
@@ -99,19 +100,24 @@ def fetch(reactor: Any, url: str, seconds: float = FETCH_SECONDS) -> Deferred[by
             raise FetchError(cause.getErrorMessage()[:300] or type(cause.value).__name__)
         return result
 
-    body = Deferred.fromCoroutine(_get(HTTPClient(_RawAgent(reactor, pool=connections)), url))
+    body = Deferred.fromCoroutine(_get(_RawAgent(reactor, pool=connections), url))
     timer = reactor.callLater(seconds, body.cancel)
     return body.addBoth(finish)
 
 
-async def _get(client: HTTPClient, url: str) -> bytes:
+async def _get(agent: Any, url: str) -> bytes:
+    client = HTTPClient(agent)
     source = url
     for _ in range(MAX_REDIRECTS + 1):
         if not may_follow(source, url):
             raise FetchError(f"{url!r} is not a URL with https")
-        response = await client.get(url, allow_redirects=False)
+        if ":" in (urlsplit(url).hostname or ""):
+            # treq rejects a URL with an IPv6 address.
+            response = await agent.request(b"GET", url.encode())
+        else:
+            response = await client.get(url, allow_redirects=False)
         if response.code == 200:
-            return _unzipped(await response.content())
+            return _unzipped(await content(response))
         locations = response.headers.getRawHeaders("location")
         if response.code not in _REDIRECTS or not locations:
             raise FetchError(f"{url} responds with the status {response.code}")
