@@ -20,7 +20,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -95,6 +95,24 @@ def private_network() -> Iterator[None]:
         assert ctypes.CDLL(None).unshare(CLONE_NEWNET) == 0
         _run("ip", "link", "set", "lo", "up")
         yield
+
+
+@contextmanager
+def ipv6_network(where: Path, names: Sequence[str]) -> Iterator[tuple[str, ...]]:
+    """Enter a private network that has no IPv4 address, and one IPv6 address for each name.
+
+    :param where: a directory for the hosts file.
+    :return: the wrapper command under which a program knows the names.
+    """
+    hosts = {f"fd00::{number}": name for number, name in enumerate(names, 1)}
+    hosts_file = where / "hosts"
+    hosts_file.write_text("".join(f"{host} {name}\n" for host, name in hosts.items()))
+    with private_network():
+        _run("ip", "-4", "address", "flush", "dev", "lo")
+        for host in hosts:
+            _run("ip", "address", "add", f"{host}/128", "dev", "lo", "nodad")
+        script = 'mount --bind "$0" /etc/hosts && exec "$@"'
+        yield "unshare", "--mount", "sh", "-c", script, str(hosts_file)
 
 
 class Network:
