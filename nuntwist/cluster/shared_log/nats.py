@@ -165,12 +165,11 @@ def _explain(error: BaseException) -> str:
 
 
 def _reachable_url(server: str) -> str:
-    """Return the URL of a server. If its name has both IPv4 and IPv6 addresses, replace the name
-    with one that accepts connections, because nats-py never gets past an address that is silent."""
+    """Return the URL of a server. If its name has several addresses, replace the name with one that
+    accepts connections, because nats-py never gets past an address that is silent."""
     url = urlsplit(server)
     host = url.hostname or ""
-    families = {family for family, *_ in socket.getaddrinfo(host, None)}
-    if len(families) == 1:
+    if len(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)) == 1:
         return server
     with open_socket(host, url.port or 0, CONNECT_TIMEOUT) as probe:
         return f"{url.scheme}://{join_address(*probe.getpeername()[:2])}"
