@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from nuntwist.accounts.config import PENDING
+from nuntwist.cli import used_storage
 from nuntwist.cli.app import backup
 from nuntwist.cli.output import CliError
 from nuntwist.cli.serve import restore
@@ -37,7 +38,8 @@ def requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RestoreRequest
     """A pending restore, whose archives are not read."""
     monkeypatch.setenv("NUN_DBS_DIR", str(tmp_path))
     monkeypatch.delenv("ACCOUNTS_DATA", raising=False)
-    monkeypatch.setattr(restore, "signal", Mock())
+    for name in ("signal", "time_of_backup"):
+        monkeypatch.setattr(restore, name, Mock())
     monkeypatch.setattr("nuntwist.cli.accounts.backup.unpack", Mock())
     for name in ("verify", "_link_files"):
         monkeypatch.setattr(backup, name, Mock())
@@ -102,3 +104,11 @@ def test_a_refusal_before_the_commit_ends_the_request(
     restore.main([])
     assert requested.finished.exists()
     assert not (tmp_path / "accounts" / PENDING).exists()
+
+
+def test_a_server_completes_no_restore_that_would_replace_the_snapshots_of_another(
+    requested: RestoreRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(used_storage, "time_of_snapshots", Mock(side_effect=CliError("damaged")))
+    restore.main([])
+    assert "Nothing was changed" in (requested.finished / "outcome").read_text()
