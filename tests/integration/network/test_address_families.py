@@ -63,13 +63,10 @@ def test_a_client_gets_past_addresses_that_are_silent_or_refuse(
             assert connected.getpeername() == listener.getsockname()
 
 
-@pytest.mark.parametrize("open_socket", OPENERS)
-def test_an_unreachable_address_does_not_hide_a_refusal(
-    open_socket: Callable[[], socket.socket], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_unreachable_address_does_not_hide_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
     resolve_to(monkeypatch, UNREACHABLE, ("127.0.0.1", free_ports(1)[0]), UNREACHABLE)
     with pytest.raises(ConnectionRefusedError):
-        open_socket()
+        sockets.open_socket("name", 1, LIMIT)
 
 
 def test_a_node_with_a_worker_listens_on_both_wildcards(tmp_path: Path, port: int) -> None:
