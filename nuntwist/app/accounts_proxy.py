@@ -23,7 +23,6 @@ from urllib.parse import quote_from_bytes, urlsplit
 
 from msgspec import json
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
-from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.client import HTTPConnectionPool, ProxyAgent, ResponseDone
@@ -36,6 +35,7 @@ from zope.interface import implementer
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.clock import IClock
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
+from nuntwist.client.name_endpoint import NameEndpoint
 from nuntwist.config import NodeConfig
 from nuntwist.net.fast_reactor import postponed_reads
 from nuntwist.net.http.handlers import HttpHandler
@@ -261,7 +261,7 @@ class AccountsProxy(HttpHandler):
 def accounts_proxy(node: Node, config: NodeConfig, reactor: Any) -> AccountsProxy:
     """Return the proxy to the server at ``NUN_ACCOUNTS_URL``."""
     url = urlsplit(config.accounts_url)
-    endpoint = HostnameEndpoint(reactor, url.hostname or "", url.port or 80)
+    endpoint = NameEndpoint(reactor, url.hostname or "", url.port or 80)
     return AccountsProxy(endpoint, node, reactor)
 
 

@@ -16,11 +16,11 @@ the core through a :class:`~nuntwist.client.driver.Driver`. An *adapter* (``bloc
 or ``twisted``) provides that driver, the WebSocket and the timers. Values are encoded and decoded
 (``values``) in the thread of the caller; the core holds only their JSON text. ``calls`` checks the
 arguments of a call, and turns them into the parameters of a request. ``write_kinds`` describes the
-kinds of write. ``errors`` has the exceptions,
-``env_file`` reads the variables of a ``.env`` file, ``proxy`` chooses an HTTP proxy, ``sockets``
-connects to a host with several addresses, ``health`` checks nodes, ``tokens`` fetches and renews
-tokens, ``files`` transfers files, ``child_node`` starts a node in a child process, and ``testing``
-uses that for the tests of an application. ``mistakes`` reports, during development, the calls that
+kinds of write. ``errors`` has the exceptions, ``env_file`` reads the variables of a ``.env`` file,
+``proxy`` chooses an HTTP proxy, ``sockets`` and ``name_endpoint`` connect asyncio and Twisted to a
+host with several addresses, ``health`` checks nodes, ``tokens`` fetches and renews tokens,
+``files`` transfers files, ``child_node`` starts a node in a child process, and ``testing`` uses
+that for the tests of an application. ``mistakes`` reports, during development, the calls that
 probably lose data.
 """
 

@@ -25,7 +25,7 @@ from autobahn.websocket.util import parse_url
 from OpenSSL import SSL, crypto
 from service_identity import VerificationError
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.endpoints import HostnameEndpoint, connectProtocol, wrapClientTLS
+from twisted.internet.endpoints import connectProtocol, wrapClientTLS
 from twisted.internet.error import ConnectionClosed
 from twisted.internet.error import ConnectionRefusedError as Refused
 from twisted.internet.interfaces import IStreamClientEndpoint, ITCPTransport
@@ -50,6 +50,7 @@ from nuntwist.client.errors import Invalid
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.files.reader import AsyncFile
 from nuntwist.client.health import HEALTH_SECONDS, CancellableCall, HealthCheck
+from nuntwist.client.name_endpoint import NameEndpoint
 from nuntwist.client.proxy import Proxy
 from nuntwist.client.requests import Reply
 from nuntwist.client.watches import Item, Wrapper
@@ -294,7 +295,7 @@ class _Driver:
 
     def _endpoint(self, url: str) -> IStreamClientEndpoint:
         is_secure, host, port, *_ = parse_url(url)
-        endpoint: IStreamClientEndpoint = HostnameEndpoint(self._reactor, host, port)
+        endpoint: IStreamClientEndpoint = NameEndpoint(self._reactor, host, port)
         if proxy := self._proxies.get(url.partition("?")[0]):
             endpoint = _Tunnel(self._reactor, proxy)
         if is_secure:
@@ -406,7 +407,7 @@ class _Tunnel(Protocol):
     async def _connect(self, factory: Any) -> Protocol:
         proxy = self._proxy
         try:
-            await connectProtocol(HostnameEndpoint(self._reactor, proxy.host, proxy.port), self)
+            await connectProtocol(NameEndpoint(self._reactor, proxy.host, proxy.port), self)
             cast(ITCPTransport, self.transport).write(proxy.request)
             await self._granted
         except Exception as error:

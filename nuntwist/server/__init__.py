@@ -26,6 +26,7 @@ In reading order:
 - ``memory_budget`` divides the memory of the machine among data, indexes and clients.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
 - ``backends`` creates the storage and the log; ``plugin_backends`` wraps those of a plugin.
+- ``peer_endpoint`` connects to the address of another node.
 - ``deployment`` stores a rules file when a single node starts.
 - ``logger`` writes the server log and the audit file; ``python_logging`` adds ``logging`` to it.
 - ``tac_observer`` sends the server log to the observer of a .tac file instead.

@@ -26,7 +26,7 @@ from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.state_swap import StateSwap
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.peers.connection import PeerProtocol
-from nuntwist.cluster.peers.connection_manager import ConnectionManager, peer_endpoint
+from nuntwist.cluster.peers.connection_manager import ConnectionManager
 from nuntwist.cluster.peers.handshake import Peer, peer_key
 from nuntwist.cluster.peers.table import CHECK_SECONDS, ReplicaSetOptions, Timing
 from nuntwist.cluster.replica import Replica
@@ -43,6 +43,7 @@ from nuntwist.interfaces import Engine, IElectionKind
 from nuntwist.protocol.calls.requests import TIMEOUT_MS, Concern
 from nuntwist.server.copies import CopyGuard
 from nuntwist.server.node import Node
+from nuntwist.server.peer_endpoint import peer_endpoint
 
 CONNECT_SECONDS = 2
 """The timeout for connecting to another node, in seconds."""

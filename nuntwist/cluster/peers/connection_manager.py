@@ -26,14 +26,13 @@ from typing import Any, Final
 
 from twisted.internet import error
 from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import HostnameEndpoint, clientFromString
 from twisted.internet.interfaces import IDelayedCall, IStreamClientEndpoint
 from twisted.internet.protocol import Factory
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.access.tokens.login_throttle import LoginThrottle
-from nuntwist.base.addresses import client_endpoint, in_short, ip_address, peer_name, split_endpoint
+from nuntwist.base.addresses import in_short, peer_name
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_throttle import OTHER_REASONS, LogThrottle
 from nuntwist.cluster.peers.connection import (
@@ -51,8 +50,7 @@ from nuntwist.cluster.peers.handshake import (
     Peer,
 )
 from nuntwist.cluster.peers.table import ConnectionTable
-from nuntwist.errors import reason_of
-from nuntwist.net.tls import ENDPOINT_ERRORS, VERIFY_FAILED, error_text
+from nuntwist.net.tls import VERIFY_FAILED, error_text
 
 _logger = Logger()
 
@@ -100,36 +98,6 @@ REMEDIES: Final = {
 def remedy_for(reason: str) -> str:
     """Return advice to append to the reason for a failed connection; empty if there is none."""
     return next((f": {remedy}" for part, remedy in REMEDIES.items() if part in reason), "")
-
-
-class _NameEndpoint(HostnameEndpoint):
-    """Connects to the first IPv4 or IPv6 address of a name that accepts."""
-
-    @staticmethod
-    def _hostAsBytesAndText(host: Any) -> tuple[bool, bytes, str]:
-        # Twisted rejects a name with an underscore, which many containers have.
-        return False, host.encode("idna"), host
-
-
-def peer_endpoint(reactor: Any, address: str, seconds: int) -> IStreamClientEndpoint:
-    """The endpoint that connects to the address of a node.
-
-    The certificate files that the address names are read on each call, so renewals take effect.
-
-    :param address: see :func:`nuntwist.base.addresses.client_endpoint`.
-    :param seconds: how long an attempt to connect to one IP address may take.
-    :raise ValueError: if the address is invalid, or its certificates cannot be used.
-    """
-    try:
-        description = client_endpoint(address, seconds)
-        arguments, named = split_endpoint(description)
-        if arguments[0] == "tcp" and ip_address(named["host"]) is None:
-            # A tcp: endpoint would look up only IPv4 addresses.
-            return _NameEndpoint(reactor, named["host"], int(named["port"]), seconds)
-        endpoint: IStreamClientEndpoint = clientFromString(reactor, description)
-    except ENDPOINT_ERRORS as reason:
-        raise ValueError(reason_of(reason) or "trustRoots is no directory") from None
-    return endpoint
 
 
 @dataclass(slots=True, eq=False)

@@ -36,13 +36,13 @@ from nuntwist.cluster.peers.connection_manager import (
     LASTING_SECONDS,
     MAX_DELAY,
     ConnectionManager,
-    peer_endpoint,
 )
 from nuntwist.cluster.peers.handshake import Peer
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.listeners import ListeningReactor
 from nuntwist.net.tcp import TcpFactory, TcpProtocol
 from nuntwist.net.timeouts import LINGER_SECONDS
+from nuntwist.server.peer_endpoint import peer_endpoint
 from nuntwist.sessions.session import GONE, takes_nothing
 from nuntwist.testing import MemoryNode
 from tests.support.inputs.certificates import Authority

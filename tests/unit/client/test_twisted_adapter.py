@@ -17,7 +17,7 @@ def test_a_health_check_closes_its_connection_after_the_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # This reactor cannot resolve host names.
-    monkeypatch.setattr(for_twisted, "HostnameEndpoint", TCP4ClientEndpoint)
+    monkeypatch.setattr(for_twisted, "NameEndpoint", TCP4ClientEndpoint)
     reactor = MemoryReactorClock()
     urls = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
     connecting = for_twisted.connect(urls, "board", token="tok", reactor=reactor)

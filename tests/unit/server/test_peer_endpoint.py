@@ -10,7 +10,7 @@ from twisted.internet.protocol import Factory
 from twisted.internet.testing import MemoryReactorClock
 
 from nuntwist.base.addresses import parse_peer
-from nuntwist.cluster.peers.connection_manager import peer_endpoint
+from nuntwist.server.peer_endpoint import peer_endpoint
 
 
 class BothFamilies:
