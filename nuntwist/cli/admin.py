@@ -207,7 +207,7 @@ def warn_of_sizes(found: client.InvalidValues) -> None:
     may write them."""
     if found.oversized:
         remark(
-            f"Warning: max_bytes is exceeded by {counted(found.oversized, 'stored value')}."
+            f"Warning: max_bytes is too low for {counted(found.oversized, 'stored value')}."
             " A visitor can change such a value only by making it short enough:"
         )
         for key, reason in found.oversized_examples.items():
@@ -332,7 +332,7 @@ def status(node: RemoteNode, as_json: bool) -> int:
         )
     if failing := without_writes(states):
         raise CliError(f"Writes fail on {printable(', '.join(failing))}.")
-    if suspended := with_suspended_ties(states):
+    if suspended := with_stopped_ties(states):
         names = printable(", ".join(suspended))
         raise CliError(f"The snapshots or the links of {names} have stopped; see PROBLEM.")
     if not as_json and not any(state["state"] == "primary" for state in states):
@@ -341,16 +341,24 @@ def status(node: RemoteNode, as_json: bool) -> int:
 
 
 def separate_primaries(states: list[State]) -> list[str]:
-    """Return the addresses of the primaries that list, or are listed by, one of another set."""
-    primaries = [state for state in states if state["state"] == "primary"]
-    found: set[str] = set()
-    for one, other in permutations(primaries, 2):
+    """Return the addresses of the primaries that have different replica sets, but should share one.
+
+    That is so if one lists the other, or if both list the same node. The second case finds a list
+    that has a typo, or that has other names than the nodes give themselves.
+    """
+    primaries = {state["set_id"]: state for state in states if state["state"] == "primary"}
+    separate: dict[str, str] = {}
+    for one, other in permutations(primaries.values(), 2):
+        listed = _listed(one)
         # Release 2.5.0 reports the configured addresses only as replicas.
-        listed = [*one.get("listed", ()), *(member["address"] for member in one["replicas"])]
-        others = set(map(in_short, listed)) - {in_short(one["primary"])}
-        if one["set_id"] != other["set_id"] and in_short(other["primary"]) in others:
-            found |= {one["primary"], other["primary"]}
-    return sorted(map(in_short, found))
+        replicas = {in_short(row["address"]) for row in one["replicas"] if not row["is_self"]}
+        if in_short(other["primary"]) in listed | replicas or listed & _listed(other):
+            separate |= {state["set_id"]: in_short(state["primary"]) for state in (one, other)}
+    return sorted(separate.values())
+
+
+def _listed(state: State) -> set[str]:
+    return set(map(in_short, state.get("listed", ())))
 
 
 def without_writes(states: list[State]) -> list[str]:
@@ -364,7 +372,7 @@ def without_writes(states: list[State]) -> list[str]:
     return sorted({member["address"] for member in found})
 
 
-def with_suspended_ties(states: list[State]) -> list[str]:
+def with_stopped_ties(states: list[State]) -> list[str]:
     """Return the addresses of the nodes whose snapshots or links wait for an operator."""
     found = [state for state in states if state.get("unsettled") or state.get("not_saving")]
     members = [member for state in found for member in state["replicas"] if member["is_self"]]

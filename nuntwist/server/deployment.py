@@ -211,7 +211,7 @@ def _report_invalid(found: ValueCheckResult) -> None:
         )
     if found.oversized:
         _logger.warn(
-            "max_bytes is exceeded by {values}; a visitor can change such a value only by making it"
+            "max_bytes is too low for {values}; a visitor can change such a value only by making it"
             " short enough. For example, {examples}",
             values=counted(found.oversized, "stored value"),
             examples=_listed(found.oversized_examples),

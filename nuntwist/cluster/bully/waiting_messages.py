@@ -1,8 +1,7 @@
-"""Logs what a node is waiting for: a primary, a full sync, or the other nodes that it lists.
+"""Logs what a node is waiting for while it has no primary or is not in sync.
 
 An election takes about a second, and is not reported. A longer wait is logged with its cause and a
-remedy, then every ten minutes, and once more when it is over. The wait of a primary for the listed
-nodes is logged only once, because that node serves its clients meanwhile.
+remedy, then every ten minutes, and once more when it is over.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ AGAIN_SECONDS: Final = 600.0
 
 
 class WaitingMessages:
-    """Logs what this node is waiting for, with advice for the operator."""
+    """Logs why this node has no primary or is not in sync, with advice for the operator."""
 
     _logger = Logger()
 
@@ -38,15 +37,11 @@ class WaitingMessages:
         self._delay = DELAY * max(1.0, voter.peers.options.timing.election_timeout)
         self._since: float | None = None
         self._reported_at: float | None = None
-        self._has_met_node = False
-        self._separate_since: float | None = None
-        self._has_reported_separate = False
 
     def tick(self) -> None:
         """Log a message, if one is due."""
         peers = self._peers
         now = self._peers.clock.seconds()
-        self._report_separate_set(now)
         reason = self.reason()
         if reason is None:
             if self._reported_at is not None and peers.primary is not None:
@@ -62,36 +57,6 @@ class WaitingMessages:
             is_down = peers.is_member and peers.primary is None
             level = LogLevel.error if is_down else LogLevel.warn
             self._logger.emit(level, "{reason}", reason=reason)
-
-    def _report_separate_set(self, now: float) -> None:
-        peers = self._peers
-        self._has_met_node |= bool(peers.hellos.keys() - peers.readers)
-        reason = self.why_separate()
-        if reason is None:
-            self._separate_since = None
-        elif self._separate_since is None:
-            self._separate_since = now
-        elif now >= self._separate_since + self._delay and not self._has_reported_separate:
-            self._has_reported_separate = True
-            self._logger.warn("{reason}", reason=reason)
-
-    def why_separate(self) -> str | None:
-        """Warn if this node has created its own replica set, and has never met a node that it
-        lists. Each of those may have done the same. Return None otherwise."""
-        peers = self._peers
-        is_formed = self._voter.identity.hard_state.formed
-        if is_formed or self._has_met_node or list(peers.members) != [peers.me]:
-            return None
-        is_alias = self._discovery.connector.is_alias
-        absent = [in_short(other) for other in peers.options.others if not is_alias(other)]
-        if not absent:
-            return None
-        return (
-            f"this node has created its own replica set, and has never reached {', '.join(absent)}."
-            " A node that runs there may accept other writes, so back up each node before you"
-            " correct NUN_REPLICATE_ADDR or the firewall; NUN_ELECTION_QUORUM=majority prevents"
-            ' this. See "Nodes that have never met" in docs/operations/replication.md'
-        )
 
     def reason(self) -> str | None:
         """Describe what this node is waiting for; None if it is not waiting, or if the cause is

@@ -130,7 +130,7 @@ def test_check_values_links_to_each_value_that_breaks_the_rules(
     page = console.open("data?db=d")
     page.get_by_role("link", name="Check values").click()
     expect(page.get_by_text("would refuse 1 stored value.")).to_be_visible()
-    expect(page.get_by_text("max_bytes is exceeded by 1 stored value.")).to_be_visible()
+    expect(page.get_by_text("max_bytes is too low for 1 stored value.")).to_be_visible()
     page.get_by_role("link", name="notes/bad").click()
     expect(page.get_by_label("Value", exact=True)).to_have_value("5")
 

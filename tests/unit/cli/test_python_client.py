@@ -41,7 +41,7 @@ def node_with_sizes(oversized: int | None) -> Mock:
     ("oversized", "warning", "ending"),
     [
         (0, "", "fit the application.\n"),
-        (3, "exceeded by 3 stored values", "fit the application, except for max_bytes.\n"),
+        (3, "too low for 3 stored values", "fit the application, except for max_bytes.\n"),
         (None, "too old", "fit the application.\n"),
     ],
 )

@@ -12,7 +12,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.cli.admin import with_suspended_ties
+from nuntwist.cli.admin import with_stopped_ties
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
 from nuntwist.errors import CommandError, StartError, StorageUnavailable
@@ -217,7 +217,7 @@ def test_an_old_directory_that_is_declared_as_moved_replaces_no_newer_snapshots(
     fleet.do(COPY, "declare-directory moved")
     fleet.run(2.0)
     assert "run nun-db backup before you stop this node" in fleet.problem(COPY)
-    assert with_suspended_ties([fleet.state(COPY)]) == ["node-9:3014"]
+    assert with_stopped_ties([fleet.state(COPY)]) == ["node-9:3014"]
     assert fleet.prefix(ORIGINAL).objects == newer
 
 
@@ -255,7 +255,7 @@ def test_a_node_that_uploads_nothing_does_not_look_healthy(
         ((level, text),) = last_snapshots(fleet, COPY)
         assert (level, "keep its data directory" in text) == ("error", True)
         assert fleet.nodes[COPY].node.counters.snapshot_at <= uploaded_at
-        assert with_suspended_ties([fleet.state(ORIGINAL), fleet.state(COPY)]) == ["node-9:3014"]
+        assert with_stopped_ties([fleet.state(ORIGINAL), fleet.state(COPY)]) == ["node-9:3014"]
         fleet.restart(COPY)
 
 
@@ -269,7 +269,7 @@ def test_a_moved_node_uploads_as_soon_as_it_is_declared() -> None:
     fleet.do(COPY, "declare-directory moved")
     fleet.run(2.0)
     assert counters.snapshot_at > uploaded_at + 5.0
-    assert with_suspended_ties([fleet.state(COPY)]) == []
+    assert with_stopped_ties([fleet.state(COPY)]) == []
     assert last_snapshots(fleet, COPY) == [("info", "the last snapshots are in s3://bucket/node-1")]
 
 
@@ -282,7 +282,7 @@ def test_an_outage_of_s3_stops_the_metric_but_needs_no_operator_until_the_stop()
     with patch.object(fleet.prefix(ORIGINAL), "put", side_effect=StorageUnavailable("it is down")):
         assert "keep its data directory" in last_snapshots(fleet, ORIGINAL)[-1][1]
         assert "it is down" in fleet.problem(ORIGINAL)
-        assert with_suspended_ties([fleet.state(ORIGINAL)]) == []
+        assert with_stopped_ties([fleet.state(ORIGINAL)]) == []
     fleet.restart(ORIGINAL)
     assert fleet.nodes[ORIGINAL].node.counters.snapshot_at <= uploaded_at
 
@@ -440,7 +440,7 @@ def test_links_are_suspended_in_both_directions_and_say_so(copied: int) -> None:
     fleet.link(ORIGINAL, OTHER_SITE)
     fleet.write(ORIGINAL)
     fleet.copy(copied, copied).start()
-    assert with_suspended_ties([fleet.state(copied)]) == [f"node-{copied}:3014"]
+    assert with_stopped_ties([fleet.state(copied)]) == [f"node-{copied}:3014"]
     fleet.write(ORIGINAL)
     fleet.run(2.0)
     assert fleet.keys(OTHER_SITE) == fleet.ledger[:1]

@@ -54,6 +54,7 @@ from nuntwist.cluster.bully.membership.members import (
 from nuntwist.cluster.bully.membership.outsiders import Outsiders
 from nuntwist.cluster.bully.membership.peer_settings import PeerSettings
 from nuntwist.cluster.bully.membership.restoration import Restoration, time_text, would_be_lost
+from nuntwist.cluster.bully.membership.unmet_nodes import UnmetNodes
 from nuntwist.cluster.bully.replication.primary import Primary
 from nuntwist.cluster.hard_state import RestoredData
 from nuntwist.cluster.replica import Replica
@@ -83,6 +84,7 @@ class Discovery:
     :param set_changed: called when the node changes to another replica set, or leaves its own.
     :param restored: describes the snapshots from which the node has started; None if it has not.
     :ivar outsiders: the connected nodes that stay outside this node's replica set.
+    :ivar unmet: warns while this node has met none of the nodes that it lists.
     :ivar settings: reports the nodes whose settings differ from those of this node.
     :ivar invited: the addresses of nodes that an operator has invited with the command ``join``.
     """
@@ -113,6 +115,7 @@ class Discovery:
         self._restored = restored
         self._nominee = 0
         self.outsiders = Outsiders(voter, replica)
+        self.unmet = UnmetNodes(voter, connector.is_alias)
         # The addresses of the members, as another member has told them to this moved one.
         self._told_addresses: set[str] = set()
         self._bucket_log = LogThrottle()

@@ -147,7 +147,7 @@ async function checkValues({ db, signal, link }) {
   const refused = `The saved rules would refuse ${counted(invalid, "stored value")}.`;
   const parts = invalid ? report(refused, found.examples) : [];
   if (oversized) {
-    const tooLong = `The visitors' max_bytes is exceeded by ${counted(oversized, "stored value")}.`;
+    const tooLong = `The visitors' max_bytes is too low for ${counted(oversized, "stored value")}.`;
     parts.push(...report(tooLong, found.oversized_examples));
   }
   return notice("warn", ...parts);

@@ -67,3 +67,11 @@ def test_the_status_finds_two_formed_replica_sets_that_list_each_other() -> None
     halves[1].deploy(3, 4, peers=[1, 2, 3, 4])
     states = [halves[0].state(1), halves[1].state(3)]
     assert separate_primaries(states) == [address_of(1), address_of(3)]
+
+
+def test_the_status_finds_primaries_that_share_a_mistyped_address() -> None:
+    fleet = Fleet()
+    fleet.deploy(1, peers=[9])
+    fleet.deploy(2, peers=[9])
+    fleet.deploy(3, peers=[8])
+    assert separate(fleet, *THREE) == [address_of(1), address_of(2)]
