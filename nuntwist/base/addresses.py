@@ -26,6 +26,7 @@ NOWHERE = "restore-app.invalid:3014"
 _OFF = frozenset({"", "off", "none"})
 _HOST_PORT = re.compile(r"(?P<host>\[[^\[\]]*\]|[^:\[\]=]*):(?P<port>[0-9]+)")
 _TLS_IPV6 = re.compile(r"\Atls:(\[[^\[\]]*\])")
+_IPV6_INTERFACE = re.compile(r":interface=(\[[^\[\]]*\])")
 _HOST_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
 _CREDENTIALS = re.compile(r"\A(\s*[\w+.-]+://)?+(?:[^:]*+:.*|[^/]*)@", re.DOTALL)
 _TYPES = frozenset({"tcp", "tcp6", "ssl", "unix", "systemd", "haproxy"})
@@ -53,6 +54,8 @@ def _endpoint(address: str) -> str:
         return f"tcp:{_port(match['port'])}:interface={quote(_host(host or '0.0.0.0'))}"
     if re.fullmatch(r"[0-9A-Fa-f:.]*:[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*", address):
         raise ValueError("an IPv6 address must be in brackets, as in [::1]:3014")
+    # Twisted needs each colon of an IPv6 address escaped, and a shell would remove the backslashes.
+    address = _IPV6_INTERFACE.sub(lambda found: f":interface={quote(_host(found[1]))}", address)
     arguments, named = split_endpoint(address)
     below = address.removeprefix(PROXIED)
     if below != address and below.partition(":")[0] not in _TYPES - {"haproxy"}:

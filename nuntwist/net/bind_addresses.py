@@ -34,10 +34,10 @@ class ResolvedEndpoints:
 
     def is_ipv6_only(self, endpoint: str) -> bool:
         """Whether an endpoint is on ``[::]``, and must leave IPv4 to another one on its port."""
-        host, port = _host_and_port(endpoint)
+        host, port = _interface_and_port(endpoint)
         if host != "::" or port == "0":
             return False
-        others = map(_host_and_port, self)
+        others = map(_interface_and_port, self)
         return any(number == port and ":" not in other for other, number in others)
 
 
@@ -52,10 +52,10 @@ def resolve_endpoints(config: NodeConfig) -> ResolvedEndpoints:
 
 
 def _resolve(endpoints: Sequence[str]) -> tuple[str, ...]:
-    taken = set(map(_host_and_port, endpoints))
+    taken = set(map(_interface_and_port, endpoints))
     resolved = []
     for endpoint in endpoints:
-        name, port = _host_and_port(endpoint)
+        name, port = _interface_and_port(endpoint)
         hosts = _addresses_of(name) if name and ip_address(name) is None else []
         if not hosts:
             # An unknown name is reported when the node tries to listen on it.
@@ -70,7 +70,7 @@ def _resolve(endpoints: Sequence[str]) -> tuple[str, ...]:
     return tuple(resolved)
 
 
-def _host_and_port(endpoint: str) -> tuple[str, str]:
+def _interface_and_port(endpoint: str) -> tuple[str, str]:
     """Return the interface and the port of a TCP or TLS endpoint; empty texts for any other."""
     arguments, named = split_endpoint(endpoint.removeprefix(PROXIED))
     default = _DEFAULT_INTERFACES.get(arguments[0])

@@ -33,6 +33,7 @@ from nuntwist.base.addresses import (
         ("[::1]:3012", r"tcp:3012:interface=\:\:1"),
         ("[::]:3012", r"tcp:3012:interface=\:\:"),
         ("  127.0.0.1:3012 ", "tcp:3012:interface=127.0.0.1"),
+        ("ssl:3014:interface=[::]:certKey=c", r"ssl:3014:interface=\:\::certKey=c"),
         ("tcp:3014", "tcp:3014"),
         ("tcp:3014:interface=127.0.0.1", "tcp:3014:interface=127.0.0.1"),
         ("unix:/run/nun.sock", "unix:/run/nun.sock"),
