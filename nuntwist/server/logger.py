@@ -46,6 +46,7 @@ from twisted.logger import (
     globalLogPublisher,
 )
 from twisted.python.failure import Failure
+from twisted.python.log import textFromEventDict
 from zope.interface import implementer, provider
 
 from nuntwist.base.log_throttle import LogThrottle
@@ -443,6 +444,9 @@ def _without_secrets(event: LogEvent) -> LogEvent:
     safe = {key: HIDDEN if _SECRET_NAME.search(key) else event[key] for key in event}
     if isinstance(event.get("log_format"), str):
         safe["log_format"] = _SECRET_FIELD.sub(HIDDEN, event["log_format"])
+    if "log_text" in event and "format" in event:
+        # Twisted's legacy ``log.msg`` has formatted its fields already.
+        safe["log_text"] = textFromEventDict({"message": (), "isError": False} | safe)
     return safe
 
 

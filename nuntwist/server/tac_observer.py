@@ -56,10 +56,10 @@ class TacObserver:
     @cached_property
     def chosen(self) -> ILogObserver:
         """The observer that gets the events. Read it only after the .tac file has run."""
-        own = self._earlier
-        if own is None:
-            own = self._application.getComponent(legacy.ILogObserver)
-        return self.default if own is None else _OwnObserver(own)
+        of_file = self._earlier
+        if of_file is None:
+            of_file = self._application.getComponent(legacy.ILogObserver)
+        return self.default if of_file is None else _SecretHidingObserver(of_file)
 
     def __call__(self, event: LogEvent) -> None:
         """Pass an event on."""
@@ -74,7 +74,7 @@ class TacObserver:
         current = self._application.getComponent(ILogObserver)
         if current is not self:
             # The file has replaced this observer, so twistd logs directly to that of the file.
-            observer = _OwnObserver(current)
+            observer = _SecretHidingObserver(current)
             # Any other callable is inside a wrapper of twistd, and cannot be removed.
             if ILogObserver.providedBy(current):
                 globalLogPublisher.removeObserver(current)
@@ -87,11 +87,12 @@ class TacObserver:
 
 
 @implementer(ILogObserver)
-class _OwnObserver:
+class _SecretHidingObserver:
     """Wraps the observer of a .tac file. As in twistd, a plain callable is a legacy observer."""
 
-    def __init__(self, own: Any) -> None:
-        self._observer = own if ILogObserver.providedBy(own) else LegacyLogObserverWrapper(own)
+    def __init__(self, observer: Any) -> None:
+        is_legacy = not ILogObserver.providedBy(observer)
+        self._observer = LegacyLogObserverWrapper(observer) if is_legacy else observer
         self._thread = threading.local()
 
     def __call__(self, event: LogEvent) -> None:

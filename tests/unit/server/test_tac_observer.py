@@ -107,6 +107,7 @@ def test_an_observer_that_writes_all_fields_gets_no_secret(tac: Tac) -> None:
     tac.add_node()
     tac.start()
     tac.twisted.info("paid", password="hush")
+    legacy.LogPublisher(tac.publisher, tac.publisher).msg(format="paid %(token)s", token="hush")
     tac.python.info("paid", extra={"token": "hush", "order": "A7"})
     assert "hush" not in tac.file.getvalue()
     assert "A7" in tac.file.getvalue()
