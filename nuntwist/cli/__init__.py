@@ -22,7 +22,7 @@ used, because importing the server code is slow. Read this module first, then th
 - ``oplog/`` reads and repairs the operation log in a data directory.
 - ``declare`` tells a node whether its data directory is a copy, or was moved.
 - ``accept_loss`` lets a replica set continue after PostgreSQL has lost writes.
-- ``offline_restore`` runs a private node for a restore into a stopped one, ``used_storage``
+- ``offline_restore`` runs a private node for a restore into a stopped one, ``restore_check``
   keeps a restore away from the snapshots of other nodes, and ``plugin_storage`` reads the snapshots
   of a plugin without a node.
 

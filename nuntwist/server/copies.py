@@ -56,8 +56,8 @@ NOT_UNSETTLED: Final = (
 WITHOUT_TIES: Final = (
     "the data directory was copied or moved, and this node runs its stored jobs, even those that"
     " the original has run since. If you have moved it, there is nothing to do. If it is a copy,"
-    " stop this node, and create the file copy.signal in it, which holds those jobs"
-    " (docs/reference/copies.md)"
+    " stop this node, and create the file copy.signal in the directory, so that the next start"
+    " holds those jobs (docs/reference/copies.md)"
 )
 _STORED_ID: Final = re.compile(rb"node id ([0-9a-f]{16})\n")
 

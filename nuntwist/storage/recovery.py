@@ -94,8 +94,8 @@ class Recovery:
         self._catalogue = catalogue
         self._oplog = oplog
         self._storage = storage
-        # The built-in storages know their own snapshots.
-        self._may_be_shared = not isinstance(storage, DiskStorage)
+        # The built-in storages detect the snapshots of another node themselves.
+        self._is_plugin_storage = not isinstance(storage, DiskStorage)
         self._gone: set[int] = set()
         self._loader: Loader | None = None
         self._listed: dict[int, bytes] = {}
@@ -134,7 +134,7 @@ class Recovery:
             self._oplog.begin_after(reached)
         replayed = self._replay(max(0, self._catalogue.admin.saved_index))
         self._check_snapshots()
-        if self._may_be_shared:
+        if self._is_plugin_storage:
             self._check_epochs()
         # These cleanups are not awaited. If they fail, the next start repeats them.
         self._storage.tidy()
@@ -227,7 +227,7 @@ class Recovery:
             f" index {held.index}"
         )
         remedy = f"the whole data directory from a backup, or copy it and {_REPAIR}"
-        if self._may_be_shared:
+        if self._is_plugin_storage:
             raise SnapshotMismatch(
                 f"{finding}. Nothing was changed. If another node may have used the location of"
                 f" this storage, {_TAKEN}. Otherwise the end of the log is missing: restore"

@@ -29,8 +29,8 @@ from nuntwist.cli.output import CliError, printable, say, shown
 from nuntwist.storage.data_directory import flush_to_disk, sync_directory
 
 SAME_SECRET: Final = (
-    "The accounts keep their secret, so this server can sign in as any user of the original; for a"
-    " test server, follow docs/operations/staging.md instead."
+    "The accounts keep their secret, so this server can sign in as any user of the server that made"
+    " the backup; for a test server, follow docs/operations/staging.md instead."
 )
 """What each restore of accounts prints, unless it makes a copy."""
 _CHUNK_BYTES: Final = 1 << 20

@@ -37,7 +37,7 @@ from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.files.backups import FileRestore
 from nuntwist.cli.offline_restore import as_owner_of, check_disk_space, data_directory, private_node
 from nuntwist.cli.output import CliError, interruptible, printable, remark, say
-from nuntwist.cli.used_storage import check_storage
+from nuntwist.cli.restore_check import check_in_subprocess, has_node_started
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
@@ -139,9 +139,9 @@ def restore_app(
     Run this with the environment of the server. A running server stops serving during the restore.
     Tokens and users are restored too, and the rules stay those of the application.
 
-    On a new volume, run it before the server. It then refuses an S3 prefix or the location of a
-    storage plugin that has snapshots, and says whether they are newer than the backup. Without
-    --force, it makes only that check.
+    On a new volume, run it before the server. While no node has started there, it refuses an S3
+    prefix or the location of a storage plugin that has snapshots, and says whether they are newer
+    than the backup. Without --force, it makes only that check.
 
     With NUN_OPLOG=postgresql://..., this restores into an unused NUN_SET_NAME, with the rules of
     the backup, and needs neither a server nor --force.
@@ -170,13 +170,19 @@ def restore_app(
     if not is_named:
         _check_storage(folder)
     if not force:
-        raise CliError(
-            "This replaces the application's data and accounts: add --force. For a staging copy,"
-            " add --copy instead."
-        )
+        raise CliError(f"{_what_is_replaced(is_named)} For a staging copy, add --copy instead.")
     _restore_into_directory(node, folder, flags, is_named)
     if (folder / ACCOUNTS).exists():
         say(accounts.SAME_SECRET)
+
+
+def _what_is_replaced(is_named: bool) -> str:
+    if is_named or has_node_started(str(data_directory())):
+        return (
+            "The application has run here, so its data and accounts may be newer than the backup."
+            " To replace them, add --force."
+        )
+    return "The volume is new, and there are no snapshots. To restore the backup, add --force."
 
 
 def _check_storage(folder: Path) -> None:
@@ -185,7 +191,7 @@ def _check_storage(folder: Path) -> None:
     with file_errors(str(data)):
         # A running node has taken over its storage already.
         if not is_lock_held(data / LOCK_NAME):
-            check_storage(time_of_backup(str(folder / ARCHIVE)), **as_owner_of(data))
+            check_in_subprocess(time_of_backup(str(folder / ARCHIVE)), **as_owner_of(data))
 
 
 def _restore_copy(node: RemoteNode, folder: Path, flags: list[str]) -> None:

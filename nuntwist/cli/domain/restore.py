@@ -23,7 +23,7 @@ from nuntwist.cli.archive_files import file_errors
 from nuntwist.cli.archive_transfer import time_of_backup
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.python_client import client_errors
-from nuntwist.cli.used_storage import check_storage
+from nuntwist.cli.restore_check import check_in_subprocess
 from nuntwist.client.env_file import read_variables
 
 SETTINGS: Final = Path("/etc/nuntwist/nuntwist.env")
@@ -92,7 +92,7 @@ def restore_server(
         options.append("--allow-missing-files")
     else:
         _run(*_NUN_DB, "restore", "--check", data)
-    # The check runs as this user, and tar later finds owners by their names.
+    # Create the node's user first, because the check runs as it, and tar looks up owners by name.
     _run("systemd-sysusers", "--inline", f"u {_USER} - - {NODE_DIRECTORY}")
     changes = dict(assignments)
     _check_storage(data, _archived_variables(settings) | changes)
@@ -136,12 +136,12 @@ def _check_storage(data: Path, variables: dict[str, str]) -> None:
     """Refuse settings with which the node would replace the snapshots of another server."""
     # This command may have been started with the settings that it is about to replace.
     inherited = {name: text for name, text in os.environ.items() if not name.startswith("NUN_")}
-    of_unit = {"HOME": str(NODE_DIRECTORY), "NUN_DBS_DIR": str(NODE_DIRECTORY)}
+    unit_variables = {"HOME": str(NODE_DIRECTORY), "NUN_DBS_DIR": str(NODE_DIRECTORY)}
     backup_time = time_of_backup(str(data))
     try:
-        check_storage(
+        check_in_subprocess(
             backup_time,
-            env=inherited | of_unit | variables,
+            env=inherited | unit_variables | variables,
             cwd=NODE_DIRECTORY if NODE_DIRECTORY.is_dir() else "/",
             user=_USER,
             group=_USER,

@@ -21,7 +21,7 @@ from nuntwist.cli.app.backup import ACCOUNTS, ARCHIVE, restore_keys
 from nuntwist.cli.archive_transfer import time_of_backup
 from nuntwist.cli.offline_restore import data_directory
 from nuntwist.cli.output import remark, say
-from nuntwist.cli.used_storage import refuse_used_storage
+from nuntwist.cli.restore_check import refuse_used_storage
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,

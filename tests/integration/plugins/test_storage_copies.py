@@ -190,10 +190,13 @@ def test_a_restore_on_a_new_volume_needs_a_new_location(original: Process) -> No
 
     original.variables["OTHER_DISK"] += "-new"
     variables |= original.variables
-    assert "add --force" in nun_db("restore-app", backup, **variables)[1]
+    assert "there are no snapshots" in nun_db("restore-app", backup, **variables)[1]
+    without_plugin = variables | {"PYTHONPATH": str(ROOT)}
+    assert "with the packages in" in nun_db("restore-app", backup, **without_plugin)[1]
     for _ in range(2):
         status, output = nun_db("restore-app", "--force", backup, **variables)
         assert status == 0, output
+    assert "has run here" in nun_db("restore-app", backup, **variables)[1]
     assert "value original" in original.start().post("use-db d tok;get k")
 
 

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 
 from nuntwist.accounts.config import PENDING
-from nuntwist.cli import used_storage
+from nuntwist.cli import restore_check
 from nuntwist.cli.app import backup
 from nuntwist.cli.output import CliError
 from nuntwist.cli.serve import restore
@@ -109,6 +109,6 @@ def test_a_refusal_before_the_commit_ends_the_request(
 def test_a_server_completes_no_restore_that_would_replace_the_snapshots_of_another(
     requested: RestoreRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(used_storage, "time_of_snapshots", Mock(side_effect=CliError("damaged")))
+    monkeypatch.setattr(restore_check, "time_of_snapshots", Mock(side_effect=CliError("damaged")))
     restore.main([])
     assert "Nothing was changed" in (requested.finished / "outcome").read_text()

@@ -50,7 +50,7 @@ def test_the_launcher_uses_the_settings_and_the_real_path_of_the_release(
         ("--force", None, "accounts-backups/2026-01-02T*.zip", False),
         ("--force --date 2026-01-01", "--check", "step has failed", False),
         ("--force --date 2026-01-01", "accounts", "step has failed", False),
-        ("--force --date 2026-01-01", "nuntwist.cli.used_storage", "is used. To change", False),
+        ("--force --date 2026-01-01", "nuntwist.cli.restore_check", "is used. To change", False),
         ("--force --date 2026-01-01 --set NUN_S3_PREFIX", None, "NAME=VALUE", False),
         ("--force --date 2026-01-01", "--prepare", "site is offline", True),
         ("--force --date 2026-01-01 --allow-missing-files", "--check", "backup 2026-01-01T2", True),

@@ -17,6 +17,7 @@ import tempfile
 from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
+from importlib import import_module
 from typing import Any, Final
 
 from nuntwist.base.log_entry import ADMIN_ID, NO_EPOCH, stamp_milliseconds
@@ -27,13 +28,13 @@ from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import NodeError
 from nuntwist.storage.data_directory import DiskFiles, MemoryFiles
 
-_PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.used_storage")
+_PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.restore_check")
 _RECIPE: Final = '"Restore a lost volume" in docs/operations/backups.md'
 _CHECKER_ID: Final = 1
 """The node id that a plugin sees. It may store the id, so a repeated check needs the same one."""
 
 
-def check_storage(backup_time: str, **process_options: Any) -> None:
+def check_in_subprocess(backup_time: str, **process_options: Any) -> None:
     """Run :func:`refuse_used_storage` in a process of its own; raise CliError if that fails.
 
     :param process_options: arguments of ``subprocess.run``, such as the node's user and settings.
@@ -56,27 +57,29 @@ def refuse_used_storage(backup_time: str) -> None:
     config = make_config({"app": os.curdir}, os.environ)
     if _has_used_its_storage(config):
         return
+    _require_package(config)
     place, setting = describe_storage(config)
     try:
         snapshot_time = time_of_snapshots(config)
     except NodeError as error:
         raise CliError(
             f"Nothing was changed, because {place} may have newer snapshots than the backup:"
-            f" {str(error).rstrip('.')}. To leave them as they are, choose a new {setting}; see"
+            f" {str(error).rstrip('.')}. To leave those untouched, choose a new {setting}; see"
             f" {_RECIPE}."
         ) from None
     if snapshot_time is None:
         return
     made = datetime.fromisoformat(backup_time)
-    finding = f"Nothing was changed, because {place} has snapshots of {_text(snapshot_time)}"
-    # The time of a backup has whole seconds, so a tie may hide later writes.
+    finding = f"Nothing was changed, because {place} has snapshots of {_utc_text(snapshot_time)}"
+    # The time of a backup has whole seconds, so snapshots of the same second count as newer.
     if snapshot_time < made:
         raise CliError(
-            f"{finding}. The backup of {_text(made)} is newer: restore it under a new {setting}."
+            f"{finding}. The backup of {_utc_text(made)} is newer: restore it under a new"
+            f" {setting}."
         )
     raise CliError(
-        f"{finding}, which are newer than the backup of {_text(made)}. To keep their writes, see"
-        f" {_RECIPE}. To restore the backup anyway, choose a new {setting}."
+        f"{finding}, which are newer than the backup of {_utc_text(made)}. To keep their writes,"
+        f" see {_RECIPE}. To restore the backup anyway, choose a new {setting}."
     )
 
 
@@ -119,12 +122,41 @@ def time_of_snapshots(config: NodeConfig) -> datetime | None:
     return datetime.fromtimestamp(stamp_milliseconds(newest_stamp) / 1000, UTC)
 
 
+def has_node_started(directory: str) -> bool:
+    """Whether a node has ever started on a data directory."""
+    return _hard_state(directory) is not None
+
+
+def _require_package(config: NodeConfig) -> None:
+    """Report a missing boto3 or plugin as such, because a new location would not help then."""
+    if config.write_strategy == "disk":
+        return
+    from nuntwist.interfaces import IStorageKind
+    from nuntwist.plugin_loading import find_plugin
+
+    try:
+        if config.write_strategy == "s3":
+            import_module("nuntwist.storage.snapshots.stores.s3")
+        else:
+            find_plugin(IStorageKind, {}, config.write_strategy, f"storage {config.write_strategy}")
+    except NodeError as error:
+        raise CliError(
+            f"Nothing was changed, because the snapshots cannot be checked with the packages in"
+            f" {sys.prefix}. {error}"
+        ) from None
+
+
 def _has_used_its_storage(config: NodeConfig) -> bool:
-    """Whether a node has run on the data directory, and no other prefix has been chosen since."""
+    """Whether a node has run on the data directory with the configured storage and prefix."""
     state = _hard_state(config.dbs_dir)
     if state is None:
         return False
-    return config.write_strategy != "s3" or state.prefix in ("", _prefix_uri(config))
+    # Releases up to 2.3.0 record neither.
+    if not state.storage:
+        return True
+    if config.write_strategy == "s3":
+        return state.prefix == _prefix_uri(config)
+    return state.storage == config.write_strategy
 
 
 def _prefix_uri(config: NodeConfig) -> str:
@@ -140,7 +172,7 @@ def _hard_state(directory: str) -> HardState | None:
     return None if identity.epoch == NO_EPOCH else identity.hard_state
 
 
-def _text(moment: datetime) -> str:
+def _utc_text(moment: datetime) -> str:
     return f"{moment.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
