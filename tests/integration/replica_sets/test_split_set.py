@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.support.processes.command_line import url
-from tests.support.processes.harness import PASSWORD, USER, Process
+from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
 from tests.support.processes.instances import nun_db
 from tests.support.processes.ports import free_ports
 
@@ -22,6 +22,7 @@ def test_two_primaries_that_should_be_one_replica_set_fail_the_status(tmp_path: 
         return nun_db("status", NUN_URL=urls, NUN_USER=USER, NUN_PWD=PASSWORD)
 
     with first, second:
+        wait_until(lambda: "is ready" in first.log and "is ready" in second.log, "two primaries")
         code, output = status(first)
         assert (code, f"has never reached {mistyped}" in output) == (0, True)
         code, output = status(first, second)
