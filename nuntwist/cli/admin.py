@@ -346,15 +346,25 @@ def separate_primaries(states: list[State]) -> list[str]:
     That is so if one lists the other, or if both list the same node. The second case finds a list
     that has a typo, or that has other names than the nodes give themselves.
     """
-    primaries = {state["set_id"]: state for state in states if state["state"] == "primary"}
-    separate: dict[str, str] = {}
-    for one, other in permutations(primaries.values(), 2):
-        listed = _listed(one)
-        # Release 2.5.0 reports the configured addresses only as replicas.
-        replicas = {in_short(row["address"]) for row in one["replicas"] if not row["is_self"]}
-        if in_short(other["primary"]) in listed | replicas or listed & _listed(other):
-            separate |= {state["set_id"]: in_short(state["primary"]) for state in (one, other)}
-    return sorted(separate.values())
+    primaries = [state for state in states if state["state"] == "primary"]
+    separate = {
+        # Nodes without an external address may all have the same one.
+        (in_short(state["primary"]), state["set_id"])
+        for pair in permutations(primaries, 2)
+        if _is_split(*pair)
+        for state in pair
+    }
+    return sorted(address for address, _ in separate)
+
+
+def _is_split(primary: State, other: State) -> bool:
+    if primary["set_id"] == other["set_id"]:
+        return False
+    listed = _listed(primary)
+    # Release 2.5.0 reports the configured addresses only as replicas.
+    replicas = {in_short(row["address"]) for row in primary["replicas"] if not row["is_self"]}
+    lists_other = in_short(other["primary"]) in listed | replicas
+    return lists_other or not listed.isdisjoint(_listed(other))
 
 
 def _listed(state: State) -> set[str]:

@@ -75,3 +75,13 @@ def test_the_status_finds_primaries_that_share_a_mistyped_address() -> None:
     fleet.deploy(2, peers=[9])
     fleet.deploy(3, peers=[8])
     assert separate(fleet, *THREE) == [address_of(1), address_of(2)]
+
+
+def test_a_listed_single_node_is_not_hidden_by_another_single_node() -> None:
+    fleet = Fleet()
+    fleet.deploy(1, peers=[2])
+    elsewhere = Fleet(seed=2)
+    elsewhere.deploy(2)
+    elsewhere.deploy(3)
+    states = [fleet.state(1), elsewhere.state(2), elsewhere.state(3)]
+    assert separate_primaries(states) == [address_of(1), address_of(2)]
