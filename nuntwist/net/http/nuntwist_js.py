@@ -27,7 +27,7 @@ _IMPORT: Final = re.compile(rb'^import (?:type )?\{[^}]*\} from "\./(\w+)\.js";\
 _EXPORT: Final = re.compile(rb"^export (?:\{\};)?", re.MULTILINE)
 
 
-def _joined(template: str, entry: str = "nuntwist") -> bytes:
+def joined(template: str, entry: str = "nuntwist") -> bytes:
     """Bundle a module (or its types) with its imports, so that a page needs one request.
 
     Each file is placed after the files that it imports, and only the entry file keeps its exports.
@@ -60,13 +60,13 @@ def module_response(path: bytes) -> tuple[bytes, Headers]:
     if path == b"/nuntwist.js":
         # Import the cache module under a prefixed name, so that an application can serve its own
         # ``/cache.js`` from the public directory.
-        text = jsmin(_joined("{}.js")).replace(b'"./cache.js"', b'"./nuntwist-cache.js"')
+        text = jsmin(joined("{}.js")).replace(b'"./cache.js"', b'"./nuntwist-cache.js"')
     elif path == b"/nuntwist-cache.js":
-        text = jsmin(_joined("{}.js", "cache"))
+        text = jsmin(joined("{}.js", "cache"))
     elif path == b"/nuntwist-accounts.js":
         text = jsmin(files("nuntwist.web").joinpath("accounts.js").read_bytes())
     else:
-        text = _joined("types/{}.d.ts")
+        text = joined("types/{}.d.ts")
     headers = (
         (b"content-type", MODULES[path].encode()),
         (b"cache-control", b"no-cache"),

@@ -78,13 +78,6 @@ def test_each_javascript_test_script_passes_against_a_real_node(
         assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.parametrize("name", ["probing", "paging", "notifying", "cost", "throttle"])
-def test_the_javascript_tests_without_a_node_pass(name: str) -> None:
-    command = [str(NODE), "--test", str(Path(__file__).with_name(f"{name}.test.mjs"))]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
-    assert done.returncode == 0, done.stdout
-
-
 def test_two_hundred_clients_survive_a_killed_primary_and_a_rolling_restart(tmp_path: Path) -> None:
     """No write fails, is lost or runs twice, and each client ends with the final state."""
     with Nodes(tmp_path, NUN_WRITE_CONCERN="majority") as nodes:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import random
 import re
-import shutil
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
@@ -30,6 +29,7 @@ from nuntwist.client.errors import NuntwistError
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
+from tests.support.node_js import node_js
 
 HERE = Path(__file__).parent
 URLS = ["http://one", "http://two"]
@@ -413,9 +413,7 @@ CONVERSATIONS = read((HERE / "conversations.txt").read_text(encoding="utf-8"))
 @pytest.fixture(scope="module")
 def page() -> Iterator[Client]:
     """The JavaScript client, in one Node.js process for all conversations."""
-    node = shutil.which("node")
-    if node is None or int(subprocess.check_output([node, "-v"])[1:].split(b".")[0]) < 20:
-        pytest.skip("there is no Node (version 20 or later)")
+    node = node_js()
     with subprocess.Popen([node, HERE / "conversations.mjs"], stdin=PIPE, stdout=PIPE) as process:
 
         def act(action: list[Any]) -> list[Event]:

@@ -1,4 +1,4 @@
-// The option `throttle` of `set` and `merge`, with a fake clock. test_module.py runs this file.
+// The option `throttle` of `set` and `merge`, with a fake clock.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { merged } from "../../../nuntwist/web/values.js";

@@ -1,16 +1,18 @@
-// When watches are called, and what they show while others load. test_module.py runs this file.
+// When watches are called, and what they show while others load.
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { beforeEach, test } from "node:test";
 import { KeyMap, PatternMap } from "../../../nuntwist/web/maps.js";
 import { matches } from "../../../nuntwist/web/values.js";
 import { ScriptedNode, settle } from "./scripted_node.mjs";
 
 const ignore = () => {};
 
-/** Replace the browser's frames and timers; returns a function that lets one frame pass. */
+// A mocked `clearTimeout` cannot cancel a real timer, which would keep the process running.
+beforeEach((t) => t.mock.timers.enable({ apis: ["setTimeout"] }));
+
+/** Replace the browser's frames; returns a function that lets one frame pass. */
 function mockFrames(t) {
   const callbacks = new Set();
-  t.mock.timers.enable({ apis: ["setTimeout"] });
   globalThis.requestAnimationFrame = (callback) => callbacks.add(callback) && callback;
   globalThis.cancelAnimationFrame = (callback) => callbacks.delete(callback);
   t.after(() => delete globalThis.requestAnimationFrame);
@@ -47,7 +49,6 @@ test("a write is shown while a watch loads, with all loaded watches at one posit
 });
 
 test("a write is shown while the watches resume, and they then change together", async (t) => {
-  t.mock.timers.enable({ apis: ["setTimeout"] });
   const node = await ScriptedNode.online(t);
   const shown = await watchBank(node);
   for (const like of [1, 2]) {
@@ -77,7 +78,6 @@ test("a refused write is reported although new watches keep loading", async (t) 
 });
 
 test("a refused watch does not keep the others from resuming", async (t) => {
-  t.mock.timers.enable({ apis: ["setTimeout"] });
   t.mock.method(console, "error", ignore);
   const node = await ScriptedNode.online(t);
   const shown = await watchBank(node);
@@ -127,7 +127,6 @@ test("a row that leaves a live query and returns within a frame has its new valu
 });
 
 test("the response to an early watch is not shown if the login names another user", async (t) => {
-  t.mock.timers.enable({ apis: ["setTimeout"] });
   // The client stores a new anonymous token before it compares the users, which takes a while.
   const items = new Map();
   const storage = { getItem: (name) => items.get(name), setItem: (name, text) => settle().then(() => items.set(name, text)) };
@@ -146,7 +145,6 @@ test("the response to an early watch is not shown if the login names another use
 });
 
 test("a change of the network probes an open connection, and hurries nothing else", async (t) => {
-  t.mock.timers.enable({ apis: ["setTimeout"] });
   const connection = new EventTarget();
   Object.defineProperty(globalThis, "navigator", { value: { connection }, configurable: true });
   t.after(() => delete globalThis.navigator);

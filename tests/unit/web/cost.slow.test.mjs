@@ -1,5 +1,5 @@
 // A change costs the client what has changed, and not what the page holds. Each test counts the steps
-// of an action on a small page and on a large one. test_module.py runs this file.
+// of an action on a small page and on a large one.
 import assert from "node:assert/strict";
 import { Session } from "node:inspector/promises";
 import { test } from "node:test";
