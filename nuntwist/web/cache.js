@@ -8,10 +8,10 @@
 // all rows. With it, a tab can tell whether its changes turn the stored rows into its own state,
 // whichever tab wrote them.
 
-/** @import { Connection } from "./connection.js" */
+/** @import { ClientConnection } from "./connection.js" */
 /** @import { Outbox } from "./outbox.js" */
 /** @import { Pending } from "./pending.js" */
-/** @import { Source, State } from "./state.js" */
+/** @import { Subscription, SubscriptionState } from "./state.js" */
 /** @typedef {{value: any, version?: string}} Entry */
 /** The hash of a row, and its approximate size in bytes. For several rows, the sums of these.
  * @typedef {{hash: number, size: number}} Digest */
@@ -21,7 +21,7 @@
  * @typedef {Digest & {id: string, position: string, time: number, used: number}} Head */
 /** The cache's in-memory copy of one of this page's watches.
  * @typedef {object} Copy
- * @property {Source} source
+ * @property {Subscription} subscription
  * @property {Map<string, Entry>} entries The state at `position`.
  * @property {string} position
  * @property {number} time When the watch was last saved or queued for saving.
@@ -34,7 +34,8 @@
  * @property {boolean} [isStored] Whether this page has loaded or saved the watch.
  * @property {number} [misses] How many consecutive saves have found rows from another tab.
  * @property {boolean} [isDropped] Whether this page no longer stores the watch. */
-/** @typedef {{connection: Connection, state: State, pending: Pending, outbox: Outbox}} Session */
+/** @typedef {{connection: ClientConnection, state: SubscriptionState, pending: Pending,
+ *   outbox: Outbox}} Session */
 /** What the cache needs from its session. `database` is the name in IndexedDB.
  * @typedef {Session & {database: string, rounded: WeakSet<object>,
  *   matches: (pattern: string, key: string) => boolean}} Context */
@@ -161,7 +162,7 @@ export class Cache {
   /** Whether the storage was deleted or cannot be opened. */
   #isClosed = false;
   #hasWarned = false;
-  /** @type {Map<Source, Copy>} */
+  /** @type {Map<Subscription, Copy>} */
   #copies = new Map();
   /** The watches that may have changed since the last `commit`. @type {Set<Copy>} */
   #touched = new Set();
@@ -186,13 +187,13 @@ export class Cache {
 
   /** Load a new watch's cached keys from IndexedDB into the client's in-memory state, and save the
    * watch's changes from now on.
-   * @param {Source} source */
-  async load(source) {
-    const { name } = source;
+   * @param {Subscription} subscription */
+  async load(subscription) {
+    const { name } = subscription;
     const { connection, state, pending, outbox } = this.#context;
     /** @type {Copy} */
-    const copy = { source, ...emptyCopy() };
-    this.#copies.set(source, copy);
+    const copy = { subscription, ...emptyCopy() };
+    this.#copies.set(subscription, copy);
     // An identical watch may have just ended with unsaved changes. Start saving them first, so that
     // the read below sees them.
     this.#saveDue();
@@ -209,12 +210,12 @@ export class Cache {
       reading.then(resolve);
     });
     clearInterval(timer);
-    if (!stored || !this.#copies.has(source) || this.#isClosed) return;
+    if (!stored || !this.#copies.has(subscription) || this.#isClosed) return;
     Object.assign(copy, stored);
-    source.cachedAt = copy.position;
+    subscription.cachedAt = copy.position;
     // If another watch covers the same key and has newer data, keep that value and ignore the
     // cached one.
-    /** @param {Source} other */
+    /** @param {Subscription} other */
     const isNewer = (other) => {
       const time = this.#copies.get(other)?.time ?? 0;
       return other.hasState && other.isLoaded && (!other.cachedAt || time > copy.time);
@@ -223,27 +224,27 @@ export class Cache {
     const isFree = (key) => !state.holdersOf(key).some(isNewer);
     const { fields, window } = copy.entries.get(DETAILS)?.value ?? {};
     const changes = this.#changesOf(copy, isFree);
-    state.markLoaded(source, window?.id, fields);
+    state.markLoaded(subscription, window?.id, fields);
     state.apply({ changes, windows: window && !state.windowOf(name) ? [window] : [] });
-    const written = pending.written(source.pattern);
+    const written = pending.written(subscription.pattern);
     pending.rebase(written.filter((key) => this.#has(copy, key) && isFree(key)));
   }
 
   /** Restore the cached values of the keys that the node did not send when it resumed a watch from
    * the cached log position. Those keys are unchanged on the node, but an overlapping watch may
    * have loaded other values for them.
-   * @param {Source} source @param {Set<string>} received */
-  confirm(source, received) {
-    const copy = this.#copies.get(source);
-    if (!copy || !source.cachedAt) return;
+   * @param {Subscription} subscription @param {Set<string>} received */
+  confirm(subscription, received) {
+    const copy = this.#copies.get(subscription);
+    if (!copy || !subscription.cachedAt) return;
     const changes = this.#changesOf(copy, (key) => !received.has(key));
     this.#context.state.apply({ changes });
   }
 
   /** Record that a watch is changing, so that the next `commit` saves it.
-   * @param {Source} source @param {string} [key] the key that is changing, if any */
-  touch(source, key) {
-    const copy = this.#copies.get(source);
+   * @param {Subscription} subscription @param {string} [key] the key that is changing, if any */
+  touch(subscription, key) {
+    const copy = this.#copies.get(subscription);
     if (!copy || copy.isDropped || this.#isClosed) return;
     if (key && copy.isLive) copy.touched.add(key);
     this.#touched.add(copy);
@@ -257,8 +258,14 @@ export class Cache {
     if (isRefresh) this.#refreshedAt = Date.now();
     const copies = isRefresh ? this.#copies.values() : this.#touched;
     for (const copy of this.#isClosed ? [] : copies) {
-      const { source, isDropped, isLive } = copy;
-      if (!this.#copies.has(source) || !source.isLoaded || source.cachedAt || isDropped) continue;
+      const { subscription, isDropped, isLive } = copy;
+      if (
+        !this.#copies.has(subscription) ||
+        !subscription.isLoaded ||
+        subscription.cachedAt ||
+        isDropped
+      )
+        continue;
       const isDue = isRefresh || !isLive;
       this.#follow(copy);
       copy.position = position;
@@ -270,15 +277,15 @@ export class Cache {
     this.#keepSaving();
   }
 
-  /** Stop updating the cache for a watch that has ended. Its stored rows remain. @param {Source}
-   * [source] */
-  release(source) {
-    if (source) this.#copies.delete(source);
+  /** Stop updating the cache for a watch that has ended. Its stored rows remain.
+   * @param {Subscription} [subscription] */
+  release(subscription) {
+    if (subscription) this.#copies.delete(subscription);
   }
 
-  /** Delete a watch that the node has refused. @param {Source} source */
-  remove(source) {
-    const copy = this.#copies.get(source);
+  /** Delete a watch that the node has refused. @param {Subscription} subscription */
+  remove(subscription) {
+    const copy = this.#copies.get(subscription);
     if (copy) this.#drop(copy);
   }
 
@@ -363,8 +370,8 @@ export class Cache {
       do {
         rows = await resultOf(stores.rows.getAll(rowsOf(id, rows.at(-1)?.key), SLICE));
         for (const { key, value, version, isRounded, hash, size } of rows) {
-          // Keep the fields in the order in which the node sends them, because `State.apply`
-          // compares entries as JSON text.
+          // Keep the fields in the order in which the node sends them, because
+          // `SubscriptionState.apply` compares entries as JSON text.
           const entry = { key, value, version };
           if (isRounded) this.#context.rounded.add(entry);
           copy.entries.set(key, entry);
@@ -386,7 +393,7 @@ export class Cache {
   }
 
   /** Whether a key belongs to a watch. @param {Copy} copy @param {string} key */
-  #has({ source: { name, query } }, key) {
+  #has({ subscription: { name, query } }, key) {
     const { state, matches } = this.#context;
     return query ? !!state.windowOf(name)?.keySet.has(key) : matches(name, key);
   }
@@ -395,7 +402,7 @@ export class Cache {
    * @param {Copy} copy @param {(key: string) => boolean} isWanted */
   #changesOf(copy, isWanted) {
     const { known } = this.#context.state;
-    const others = copy.source.query ? [] : known.keysOf(copy.source.pattern);
+    const others = copy.subscription.query ? [] : known.keysOf(copy.subscription.pattern);
     return [...new Set([...copy.entries.keys(), ...others])]
       .filter((key) => key !== DETAILS && known.get(key) !== copy.entries.get(key) && isWanted(key))
       .map((key) => copy.entries.get(key) ?? { key, removed: true });
@@ -405,13 +412,13 @@ export class Cache {
    * @param {Copy} copy */
   #follow(copy) {
     const { state } = this.#context;
-    const { source, entries, touched, unsaved } = copy;
-    const window = state.windowOf(source.name);
+    const { subscription, entries, touched, unsaved } = copy;
+    const window = state.windowOf(subscription.name);
     const hasMoved = window?.keys !== copy.order;
     const keys =
       copy.isLive && !hasMoved
         ? [...touched]
-        : [...entries.keys(), ...(window?.keys ?? state.known.keysOf(source.pattern))];
+        : [...entries.keys(), ...(window?.keys ?? state.known.keysOf(subscription.pattern))];
     touched.clear();
     for (const key of keys) {
       const entry = this.#has(copy, key) ? state.known.get(key) : undefined;
@@ -420,7 +427,7 @@ export class Cache {
       else entries.delete(key);
       unsaved.add(key);
     }
-    const { id, fields } = source;
+    const { id, fields } = subscription;
     const before = entries.get(DETAILS)?.value;
     if (!before || hasMoved || fields !== before.fields) {
       const prefixes = [...(window?.prefixes ?? [])].map(([prefix, count]) => ({ prefix, count }));
@@ -479,7 +486,7 @@ export class Cache {
   /** Stop storing a watch, and delete it. @param {Copy} copy */
   async #drop(copy) {
     copy.isDropped = true;
-    const id = this.#idOf(copy.source.name);
+    const id = this.#idOf(copy.subscription.name);
     await this.#transact(async (stores) => {
       const head = await stores.head(id);
       if (head) await stores.remove(head);
@@ -495,7 +502,7 @@ export class Cache {
 
   /** Store a watch as it is now. @param {Stores} stores @param {Copy} copy */
   async #write(stores, copy) {
-    const id = this.#idOf(copy.source.name);
+    const id = this.#idOf(copy.subscription.name);
     const head = await stores.head(id);
     // If the stored watch has disappeared, it was evicted, or deleted by a tab that lost access. Do
     // not store it again, because that could evict another watch in turn.
@@ -542,7 +549,7 @@ export class Cache {
     copy.misses = 0;
     const size = digest.size + id.length + OVERHEAD_BYTES;
     if (size > MAX_CACHE_BYTES * EVICTION_TARGET)
-      throw new Error(`${copy.source.name} is too large`);
+      throw new Error(`${copy.subscription.name} is too large`);
     await inSlices(stores.rows, writes, ({ key, row }) =>
       row ? stores.rows.put(row, [id, key]) : stores.rows.delete([id, key]),
     );
@@ -552,7 +559,7 @@ export class Cache {
   }
 }
 
-/** @returns {Omit<Copy, "source">} */
+/** @returns {Omit<Copy, "subscription">} */
 function emptyCopy() {
   const digest = { hash: 0, size: 0 };
   return {

@@ -1,7 +1,13 @@
 // The connection to a node: URL rotation, back-off, login, liveness checks and the status.
 
 import { failure, isTemporary, NuntwistError, safely } from "./errors.js";
-import { BalancerWatchdog, fetchHead, OutageWatchdog, SLOW_OPEN_MS, Watchdog } from "./health.js";
+import {
+  BalancerWatchdog,
+  fetchHead,
+  OutageWatchdog,
+  SLOW_OPEN_MS,
+  ResponseWatchdog,
+} from "./health.js";
 import { TokenSource } from "./tokens.js";
 import { kindOf } from "./users.js";
 import { decode, encode, publicName, random } from "./values.js";
@@ -68,7 +74,7 @@ const TRY_AGAIN_LATER = 4013;
 const probeScript = async (address) => (await fetchHead(address, "nuntwist.js", OPEN_MS)).status;
 
 /** One session with a database, which continues across reconnects. */
-export class Connection {
+export class ClientConnection {
   /** The secret id of the session. */
   secret;
   /** The public id of the session. */
@@ -133,7 +139,7 @@ export class Connection {
   #silence;
   /** @type {any} */
   #slowOpen;
-  /** @type {Watchdog | BalancerWatchdog | undefined} */
+  /** @type {ResponseWatchdog | BalancerWatchdog | undefined} */
   #watchdog;
   /** The watchdog of all sockets, if there is only one URL. */
   #balancer;
@@ -436,7 +442,7 @@ export class Connection {
     const socket = new Socket(address + query);
     this.#preparing = undefined;
     this.socket = socket;
-    this.#watchdog = this.#balancer ?? new Watchdog(url, address, this.#move);
+    this.#watchdog = this.#balancer ?? new ResponseWatchdog(url, address, this.#move);
     this.#balancer?.start();
     socket.onopen = () => {
       this.#balancer?.opened();
@@ -473,7 +479,7 @@ export class Connection {
 
   /** Wait until the node has its engine again, or another node is ready.
    * @param {number} spread the time over which clients spread their checks, in milliseconds */
-  #pause(spread) {
+  #beginOutage(spread) {
     const { url } = this.#settings;
     // A new socket waits only after each URL was tried, and before it has requested its watches.
     const mayWait = this.isReady ? this.#hasCaughtUp : this.#failures >= url.length;
@@ -484,7 +490,7 @@ export class Connection {
     this.#events.onStatus("offline", "unavailable");
   }
 
-  #endPause() {
+  #endOutage() {
     if (!this.#outage) return;
     this.#outage.stop();
     this.#outage = undefined;
@@ -718,8 +724,8 @@ export class Connection {
     if (isUnavailable) return this.reconnect(0, "unavailable");
     // The rights have changed, or the token has expired.
     if (method === "ended") return this.reconnect();
-    if (params?.event === "paused") return this.#pause(params.text * 1000);
-    if (params?.event === "resumed") return this.#endPause();
+    if (params?.event === "paused") return this.#beginOutage(params.text * 1000);
+    if (params?.event === "resumed") return this.#endOutage();
     if (params?.event === "token-expiring" && this.#settings.getToken) {
       return void this.#renew(Date.now() + (params.text ?? 0) * 1000);
     }

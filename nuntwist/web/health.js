@@ -75,7 +75,7 @@ export const fetchHead = async (address, path, timeout, signal, credentials = "o
  *
  * Silence alone proves nothing, because the node may be busy or an upload may be slow. So the
  * client moves only if its node ignores a health check while another node passes a later one. */
-export class Watchdog {
+export class ResponseWatchdog {
   #address;
   #others;
   #move;

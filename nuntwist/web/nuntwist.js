@@ -49,8 +49,8 @@ export { NuntwistError, REMOVE };
  * @typedef {"unreachable" | "busy" | "rate_limited" | "no_token" | "login_refused" |
  *   "unavailable"} Problem
  */
-/** The options of `set` and `merge`. With `throttle`, a key is sent at most every 50 ms, and the calls
- * that wait are combined. It excludes `signal` and conditions.
+/** The options of `set` and `merge`. With `throttle`, a key is sent at most every 50 ms, and the
+ * calls that wait are combined. It excludes `signal` and conditions.
  * @typedef {Options & {throttle?: boolean}} WriteOptions */
 /** The events of a database, each with the type of its listeners.
  * @typedef {{status: Database["onstatus"], problem: Database["onproblem"],
@@ -69,7 +69,9 @@ export { NuntwistError, REMOVE };
  * `prefixes` has the sub-prefixes of a shallow query, each with its number of keys.
  * @template S
  * @typedef {(state: S, changed: Set<string>, prefixes: Map<string, number>,
- *   metadata: Metadata) => void} Tell */
+ *   metadata: Metadata) => void} WatchCallback */
+/** The earlier name of `WatchCallback`.
+ * @template S @typedef {WatchCallback<S>} Tell */
 /** `pending` has the keys of a result that have pending writes. `fromCache` says that the node has
  * not confirmed the result yet. `truncated` says that a query without `limit` or `last` matches
  * more than the 1,000 keys of the result. A callback that declares this fourth parameter is also
@@ -574,23 +576,24 @@ export class Database {
    * lack of permission is tried again after each login. Returns a function that ends the watch.
    * @template [T=any]
    * @overload
-   * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
+   * @param {`${string}*`} pattern @param {WatchCallback<Map<string, T>>} callback
+   * @param {OnError} [onError]
    * @returns {() => void} */
   /** Watch one key. Its value is undefined while it is missing.
    * @template [T=any]
    * @overload
-   * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
+   * @param {string} key @param {WatchCallback<T | undefined>} callback @param {OnError} [onError]
    * @returns {() => void} */
   /** Watch the number of keys that match a query.
    * @overload
    * @param {string} pattern @param {Query & {count: true}} query
-   * @param {Tell<number>} callback @param {OnError} [onError]
+   * @param {WatchCallback<number>} callback @param {OnError} [onError]
    * @returns {() => void} */
   /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
    * keys.
    * @template [T=any]
    * @overload
-   * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
+   * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback
    * @param {OnError} [onError]
    * @returns {() => void} */
   /** @param {string} pattern @param {any[]} rest */
@@ -715,7 +718,7 @@ export class Database {
     // Code that awaits the `ready` of the previous session now awaits this one.
     this.#settleReady?.(this.ready);
     this.#settleReady = settle;
-    const page = {
+    const shared = {
       settings: this.#settings,
       users: this.#users,
       watches: this.#watches,
@@ -723,7 +726,7 @@ export class Database {
       isDurable: this.#hasOutbox,
     };
     /** @type {Session} */
-    const session = new Session(page, assumed, {
+    const session = new Session(shared, assumed, {
       onUser: (user, roles) => {
         settle();
         if (user !== this.user || `${roles}` !== `${this.roles}`) this.#setUser(user, roles);
@@ -753,7 +756,7 @@ export class Database {
     });
     this.id = session.connection.id;
     this.#users.loading?.then(() => {
-      const login = this.#users.lastLogin(page.settings);
+      const login = this.#users.lastLogin(shared.settings);
       if (!login) return;
       // Set the user even if the session has ended, because `signOut` needs the user to find and
       // delete the stored writes.

@@ -9,8 +9,8 @@
 import { insertRecord, journal, pruneReceipts, readRecord, receiptOf } from "./storage.js";
 import { transact, unlessStalled, withRetry } from "./storage.js";
 
-/** @import { Connection } from "./connection.js" */
-/** @import { Request, StoredCall } from "./requests.js" */
+/** @import { ClientConnection } from "./connection.js" */
+/** @import { PendingRequest, StoredCall } from "./requests.js" */
 /** @import { RecordKey } from "./storage.js" */
 /** A stored write.
  * @typedef {object} Stored
@@ -74,7 +74,7 @@ export class Outbox {
    * @type {Map<object, Stored>} */
   #stored = new Map();
   /** The new writes that have not been given a record key yet.
-   * @type {Set<Request>} */
+   * @type {Set<PendingRequest>} */
   #added = new Set();
   /** The writes whose last change IndexedDB has not committed. @type {Set<Stored>} */
   #unsaved = new Set();
@@ -107,7 +107,7 @@ export class Outbox {
 
   /** @param {import("./users.js").Users} users
    * @param {boolean} isDurable false if writes wait only in memory
-   * @param {Connection} connection @param {OutboxEvents} events */
+   * @param {ClientConnection} connection @param {OutboxEvents} events */
   constructor(users, isDurable, connection, events) {
     this.#users = users;
     this.#isDurable = isDurable;
@@ -153,7 +153,7 @@ export class Outbox {
     });
   }
 
-  /** Store a write at the end of this task. @param {Request} request */
+  /** Store a write at the end of this task. @param {PendingRequest} request */
   add(request) {
     if (!this.#isDurable || this.#users.isTemporary) return;
     this.#added.add(request);
@@ -170,7 +170,7 @@ export class Outbox {
   /** Return whether a request may be sent now. A write that is stored as unsent must first be
    * marked as sent in storage. In that case this returns false, and `onReady` is called when the
    * mark is stored.
-   * @param {Request} request */
+   * @param {PendingRequest} request */
   maySend(request) {
     if (request.method !== "get")
       this.#numberedStamp = Math.max(this.#numberedStamp, request.stamp);
@@ -185,7 +185,7 @@ export class Outbox {
 
   /** Replace the value of a write that `maySend` has not seen yet. Returns false, and changes
    * nothing, if another page may have adopted its record.
-   * @param {Request} request @param {any} value */
+   * @param {PendingRequest} request @param {any} value */
   revise({ params }, value) {
     const stored = this.#stored.get(params);
     if (stored && (this.#isAway || this.#isUnsure)) return false;
@@ -201,13 +201,14 @@ export class Outbox {
 
   /** Mark a write as unsent because the node has not run it. It is then sent as a new write,
    * which the node accepts even if it has lost the session.
-   * @param {Request} request */
+   * @param {PendingRequest} request */
   markUnsent({ params }) {
     const stored = this.#stored.get(params);
     if (stored) this.#change(stored, "unsent");
   }
 
-  /** Delete the record of a write that has a response or is abandoned. @param {Request} request */
+  /** Delete the record of a write that has a response or is abandoned.
+   * @param {PendingRequest} request */
   remove(request) {
     this.#added.delete(request);
     const stored = this.#stored.get(request.params);

@@ -9,7 +9,7 @@ import { writeKindOf } from "./write_kinds.js";
 
 /** @import { Operation, Options } from "./nuntwist.js" */
 /** @import { Requests } from "./requests.js" */
-/** @import { NodeFields, State } from "./state.js" */
+/** @import { NodeFields, SubscriptionState } from "./state.js" */
 /** An operation with the time of its call. `time` is on the node's clock, and defaults to now.
  * `stamp` is on the device's clock, and determines the order in which writes are sent.
  * @typedef {Operation & {time?: number, stamp?: number}} Timed */
@@ -59,7 +59,7 @@ export class Pending {
    * @type {Map<string, any>} */
   #before = new Map();
 
-  /** @param {State} state
+  /** @param {SubscriptionState} state
    * @param {(count: number) => void} onChange It is called with the number of writes whenever
    *   that number or a value may have changed. */
   constructor(state, onChange) {
@@ -307,7 +307,7 @@ export class Updates {
   /** @type {Map<string, Queue>} */
   #queues = new Map();
 
-  /** @param {State} state @param {Pending} pending @param {Requests} requests */
+  /** @param {SubscriptionState} state @param {Pending} pending @param {Requests} requests */
   constructor(state, pending, requests) {
     this.#state = state;
     this.#pending = pending;

@@ -6,8 +6,8 @@ import { THROTTLE_MS } from "./throttle.js";
 import { cloneOf, matches, merged, rounded } from "./values.js";
 import { writeKindOf } from "./write_kinds.js";
 
-/** @import { Connection } from "./connection.js" */
-/** @import { Call, Request, Requests } from "./requests.js" */
+/** @import { ClientConnection } from "./connection.js" */
+/** @import { Call, PendingRequest, Requests } from "./requests.js" */
 
 /** A renewal of an ephemeral key that failed is repeated after this time. */
 const RENEW_MS = 1000;
@@ -17,7 +17,7 @@ const RENEW_MS = 1000;
 const endsLifetime = (op, keep_ttl) => !(keep_ttl ?? !writeKindOf({ op })?.replaces);
 
 /** Tracks the ephemeral keys of the session, and restores them after a reconnect. */
-export class Presence {
+export class EphemeralKeys {
   /** The session's ephemeral keys. `value` is undefined if it is unknown. `until` is the expiry
    * time, or 0 if the key does not expire.
    * @type {Map<string, {value: any, until: number}>} */
@@ -37,14 +37,14 @@ export class Presence {
    * @type {Map<string, {send: () => void, drop: () => void} | undefined>} */
   #published = new Map();
 
-  /** @param {Connection} connection @param {Requests} requests */
+  /** @param {ClientConnection} connection @param {Requests} requests */
   constructor(connection, requests) {
     this.#connection = connection;
     this.#requests = requests;
   }
 
   /** Mark all ephemeral keys for renewal, because a reconnect or an outage may remove them. */
-  resume() {
+  reconnected() {
     this.#unrenewed = new Set(this.owned.keys());
   }
 
@@ -73,7 +73,7 @@ export class Presence {
   }
 
   /** Record what a request has done to the ephemeral keys.
-   * @param {Request} request @param {any} result */
+   * @param {PendingRequest} request @param {any} result */
   record(request, result) {
     if (request.method === "remove" && request.params.pattern) {
       const own = [...this.owned.keys()].filter((key) => matches(request.params.pattern, key));

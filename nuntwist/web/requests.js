@@ -25,7 +25,7 @@ import { abortReason, failure, NuntwistError } from "./errors.js";
 import { Throttle, ThrottleAdvice } from "./throttle.js";
 import { WRITE_KINDS } from "./write_kinds.js";
 
-/** @import { Connection } from "./connection.js" */
+/** @import { ClientConnection } from "./connection.js" */
 /** @import { Outbox } from "./outbox.js" */
 /** What the application has requested, and the options for sending it.
  * @typedef {object} Call
@@ -54,8 +54,8 @@ import { WRITE_KINDS } from "./write_kinds.js";
 /** @typedef {"queued" | "sent" | "resent" | "early"} RequestState */
 /** A pending call. With `isHeld`, the node has refused it during an outage.
  * @typedef {Call & Attempts & {id: number, stamp: number, state: RequestState, isHeld?: boolean,
- *   resolve: (result: any) => void, reject: (error: any) => void}} Request */
-/** A write that has its sequence number. @typedef {Request & {once: number}} NumberedWrite */
+ *   resolve: (result: any) => void, reject: (error: any) => void}} PendingRequest */
+/** A write that has its sequence number. @typedef {PendingRequest & {once: number}} NumberedWrite */
 
 /** How long the node is guaranteed to recognise a retried write. A later retry states its age, from
  * which the node decides whether the write may have run. */
@@ -105,7 +105,7 @@ const isPresenceWrite = ({ method, params }) =>
 
 /** The requests of a session. Each is retried on every new socket until it has a response. */
 export class Requests {
-  /** The pending requests, in order, by id. @type {Map<number, Request>} */
+  /** The pending requests, in order, by id. @type {Map<number, PendingRequest>} */
   waiting = new Map();
 
   #connection;
@@ -118,7 +118,7 @@ export class Requests {
   #pause;
   /** The requests that were sent during a rate-limit pause on this socket, ahead of the paused
    * writes. A write gets only one such attempt.
-   * @type {WeakSet<Request>} */
+   * @type {WeakSet<PendingRequest>} */
   #triedEarly = new WeakSet();
   /** The present limit on writes in flight. A rate limit lowers it, and each response raises it. */
   #maxInFlight = MAX_IN_FLIGHT;
@@ -135,10 +135,10 @@ export class Requests {
   #confirmed = 0;
   /** The pending requests, without the reads and messages in flight. Those hold up no other request,
    * so sending need not visit them.
-   * @type {Set<Request>} */
+   * @type {Set<PendingRequest>} */
   #queue = new Set();
 
-  /** @param {Connection} connection @param {Outbox} outbox
+  /** @param {ClientConnection} connection @param {Outbox} outbox
    * @param {() => void} beforeSending Called first, to send what must precede the queued requests.
    * @param {(call: Call) => void} onCall Called before a call is queued. */
   constructor(connection, outbox, beforeSending, onCall) {
@@ -336,13 +336,14 @@ export class Requests {
     return prefix + time + this.#connection.random().slice(0, 8);
   }
 
-  /** @param {StoredCall} call @param {Request["resolve"]} resolve @param {Request["reject"]} reject
-   * @returns {Request} */
+  /** @param {StoredCall} call @param {PendingRequest["resolve"]} resolve
+   * @param {PendingRequest["reject"]} reject
+   * @returns {PendingRequest} */
   #newRequest(call, resolve, reject) {
     return { stamp: 0, ...call, id: ++this.#lastId, state: "queued", resolve, reject };
   }
 
-  /** @param {Request} request */
+  /** @param {PendingRequest} request */
   #makeKey({ prefix, params }) {
     if (prefix !== undefined) params.key ??= this.newKey(prefix);
   }
@@ -361,7 +362,8 @@ export class Requests {
     for (const request of this.waiting.values()) request.isBacklog = true;
   }
 
-  /** Reject and abandon a request, if it is pending. @param {Request} request @param {any} error */
+  /** Reject and abandon a request, if it is pending.
+   * @param {PendingRequest} request @param {any} error */
   #fail(request, error) {
     if (!this.waiting.delete(request.id)) return;
     this.#queue.delete(request);
@@ -370,7 +372,7 @@ export class Requests {
   }
 
   /** Queue a request that a rate limit has refused, and pause the writes.
-   * @param {Request} request @param {number} pause in milliseconds */
+   * @param {PendingRequest} request @param {number} pause in milliseconds */
   #postpone(request, pause) {
     // The node has just confirmed that no attempt of this write has run, so its age starts again.
     if (request.state === "resent") request.sent = Date.now();
@@ -389,7 +391,7 @@ export class Requests {
 
   /** Queue a request that the node has refused during an outage, and all those behind it. They get
    * new ids, so that responses to their present attempts cannot settle them out of order.
-   * @param {Request} refused */
+   * @param {PendingRequest} refused */
   #hold(refused) {
     refused.isHeld = true;
     this.lost();
@@ -433,7 +435,8 @@ export class Requests {
     }
   }
 
-  /** Send a new message at once if only throttled writes keep it waiting. @param {Request} message */
+  /** Send a new message at once if only throttled writes keep it waiting.
+   * @param {PendingRequest} message */
   #passThrottled(message) {
     if (!this.#queue.has(message) || !this.#connection.canWrite || this.#outbox.isLoading) return;
     for (const request of this.#queue) {
@@ -443,13 +446,13 @@ export class Requests {
   }
 
   /** The sequence number that a request has or would get now; 0 if it needs none.
-   * @param {Request} request */
+   * @param {PendingRequest} request */
   #numberFor(request) {
     if (!needsNumber(request)) return 0;
     return request.once ?? this.#lastNumber + 1;
   }
 
-  /** @param {Request} request @param {number} once @returns {NumberedWrite} */
+  /** @param {PendingRequest} request @param {number} once @returns {NumberedWrite} */
   #assignNumber(request, once) {
     // A write that was taken over from a closed tab keeps that tab's sequence number, which must
     // not advance this session's counter.
@@ -463,7 +466,8 @@ export class Requests {
    * cumulative acknowledgement. A write that was sent and then abandoned leaves a gap in the
    * numbers, so the writes after the gap wait for the responses to those before it. Writes also
    * wait for earlier writes that were numbered by another session.
-   * @param {NumberedWrite[]} earlier @param {Request} request @param {number} once its number */
+   * @param {NumberedWrite[]} earlier @param {PendingRequest} request
+   * @param {number} once its number */
   #mayFollow(earlier, request, once) {
     if (!earlier.length) return true;
     const first = earlier[0];
@@ -487,7 +491,8 @@ export class Requests {
   }
 
   /** Whether a request may be sent ahead of the paused writes.
-   * @param {Request} request @param {Set<string>} writtenKeys the keys of the writes before it */
+   * @param {PendingRequest} request
+   * @param {Set<string>} writtenKeys the keys of the writes before it */
   #maySkipPause(request, writtenKeys) {
     // The read of an `update` must see the earlier writes.
     if (isRead(request)) return !request.isUpdate;
@@ -499,7 +504,7 @@ export class Requests {
 
   /** Build the extra request parameters, such as the sequence number, that let the node run a write
    * exactly once and in order.
-   * @param {Request} request @param {number} once @param {number} answered */
+   * @param {PendingRequest} request @param {number} once @param {number} answered */
   #numberingOf({ sent, retryToken, session, isBacklog, isThrottled }, once, answered) {
     // Only clients that are subject to access rules have rate limits, and so need `backlog`.
     const mayWait = isBacklog || isThrottled;
@@ -512,7 +517,7 @@ export class Requests {
   }
 
   /** Send a queued request, or else reject it; returns whether it was sent.
-   * @param {Request} request
+   * @param {PendingRequest} request
    * @param {number} once its sequence number; 0 to send it without one
    * @param {number} answered the number up to which no write waits for a response */
   #transmit(request, once = 0, answered = 0) {

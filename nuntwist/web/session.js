@@ -1,13 +1,13 @@
 // One session of the client. It creates and wires together the parts that are replaced when the
 // user changes, such as the connection, the request queue and the local copy of the data.
 
-import { Connection } from "./connection.js";
+import { ClientConnection } from "./connection.js";
 import { abortReason } from "./errors.js";
 import { Outbox } from "./outbox.js";
 import { Pending, Updates } from "./pending.js";
-import { Presence } from "./presence.js";
+import { EphemeralKeys } from "./presence.js";
 import { checkRoom, concernOf, operationsOf, Requests } from "./requests.js";
-import { State } from "./state.js";
+import { SubscriptionState } from "./state.js";
 import { WRITE_KINDS, writeKindOf } from "./write_kinds.js";
 
 /** @import { NuntwistError } from "./errors.js" */
@@ -16,7 +16,7 @@ import { WRITE_KINDS, writeKindOf } from "./write_kinds.js";
 /** @import { Login, Users } from "./users.js" */
 /** @import { Watches } from "./watches.js" */
 /** The parts that belong to the `Database` object, and outlive each of its sessions.
- * @typedef {object} Page
+ * @typedef {object} SharedParts
  * @property {Settings & {url: string[]}} settings
  * @property {Users} users
  * @property {Watches} watches
@@ -58,8 +58,8 @@ export class Session {
   #onTime = () => {};
 
   /** Start connecting.
-   * @param {Page} page @param {Login | undefined} assumed the user to assume until the login
-   *   completes
+   * @param {SharedParts} shared
+   * @param {Login | undefined} assumed the user to assume until the login completes
    * @param {SessionEvents} events */
   constructor({ settings, users, watches, concerns, isDurable }, assumed, events) {
     this.#watches = watches;
@@ -68,8 +68,8 @@ export class Session {
     this.#hasTime = new Promise((resolve) => {
       this.#onTime = resolve;
     });
-    /** @type {Connection} */
-    this.connection = new Connection(settings, users, assumed, this.#connectionEvents());
+    /** @type {ClientConnection} */
+    this.connection = new ClientConnection(settings, users, assumed, this.#connectionEvents());
     /** @type {Outbox} */
     this.outbox = new Outbox(users, isDurable, this.connection, {
       onAdopted: (calls) => this.#adopt(calls),
@@ -93,13 +93,13 @@ export class Session {
     );
     // Without an outbox, a throttled write that still waits would be lost with the page.
     this.connection.on("pagehide", () => this.requests.releaseThrottled());
-    /** @type {Presence} */
-    this.presence = new Presence(this.connection, this.requests);
-    /** @type {State} */
-    this.state = new State(this.connection, {
+    /** @type {EphemeralKeys} */
+    this.presence = new EphemeralKeys(this.connection, this.requests);
+    /** @type {SubscriptionState} */
+    this.state = new SubscriptionState(this.connection, {
       // If the key has pending writes, only `Pending` can tell whether its shown value changes.
-      onKey: (key, sources) => this.pending.touch(key) || watches.markKey(key, sources),
-      onSource: (source) => watches.markSource(source),
+      onKey: (key, subscriptions) => this.pending.touch(key) || watches.markKey(key, subscriptions),
+      onSubscription: (subscription) => watches.markSubscription(subscription),
       onCoverage: (pattern) => {
         for (const key of this.pending.written(pattern)) this.pending.touch(key);
       },
@@ -222,13 +222,13 @@ export class Session {
       onLoginSent: () => this.state.requestWaiting(),
       onLogin: async () => {
         // Send queued writes before resuming watches, so that their first results include them.
-        this.presence.resume();
+        this.presence.reconnected();
         this.requests.send();
         await this.state.resume();
         this.#watches.notify();
       },
       onResume: () => {
-        this.presence.resume();
+        this.presence.reconnected();
         this.requests.makeBacklog();
         this.requests.send();
         this.state.requestWaiting();
@@ -243,11 +243,11 @@ export class Session {
       },
       onMessage: (message) => this.#receive(message),
       onNotDone: (id, pause) => this.requests.notDone(id, pause),
-      onPosition: (position) => this.state.change({ position, changes: [] }),
+      onPosition: (position) => this.state.changed({ position, changes: [] }),
       onLosing: () => this.#watches.notify(),
       onDisconnect: () => {
         this.requests.lost();
-        this.state.disconnect();
+        this.state.lost();
       },
       onEnd: (error, isRefused) => {
         this.outbox.leave();
@@ -289,7 +289,7 @@ export class Session {
     if (message.method === "changes") {
       // On a slow line one batch may follow another at once, so a frame may never fall between them.
       this.#confirmResponses();
-      state.change(message.params);
+      state.changed(message.params);
       // A heartbeat has only a position.
       if (message.params.changes.length) this.#events.onChanges(message.params.changes);
       return this.#watches.notifySoon();

@@ -5,14 +5,14 @@ import { KeyMap, MultiMap, PatternMap } from "./maps.js";
 import { levelsOf } from "./values.js";
 
 /** @import { Cache } from "./cache.js" */
-/** @import { Connection } from "./connection.js" */
+/** @import { ClientConnection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
 /** A subscription at the node: a key pattern, a live query or a query function.
- * @typedef {object} Source
+ * @typedef {object} Subscription
  * @property {string} name Equal subscriptions have the same name. That of a pattern is the pattern.
  * @property {string} pattern It is empty for a query function.
  * @property {any} [query] The parameters of a live query, or a function's name and arguments.
- * @property {boolean} [isCall] Whether it is a query function.
+ * @property {boolean} [isQueryFunction]
  * @property {boolean} hasState False for a listener of messages, which needs no stored values.
  * @property {boolean} [isLoaded] Whether it has its initial data, from the node or the cache.
  * @property {string} [id] The id of its window, once it is loaded.
@@ -34,13 +34,14 @@ import { levelsOf } from "./values.js";
  * function has a `result`, and no keys.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number, truncated?: boolean, result?: CallResult}} Window */
-/** A `changes` notification. @typedef {{position?: string, changes: any[], windows?: any[]}} Changes */
+/** A `changes` notification.
+ * @typedef {{position?: string, changes: any[], windows?: any[]}} Changes */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
- * @property {(key: string, sources: Source[]) => void} onKey The entry of a key is about to change
- *   for these subscriptions.
- * @property {(source: Source) => void} onSource A subscription has been loaded, or the keys or
- *   counts of its live query may have changed.
+ * @property {(key: string, subscriptions: Subscription[]) => void} onKey The entry of a key is
+ *   about to change for these subscriptions.
+ * @property {(subscription: Subscription) => void} onSubscription A subscription has been loaded,
+ *   or the keys or counts of its live query may have changed.
  * @property {(pattern: string) => void} onCoverage `covers` or `fieldsOf` is about to change for
  *   keys of a pattern.
  * @property {(name: string, error: NuntwistError) => void} onRefusal The node has refused a
@@ -70,7 +71,7 @@ const fitsTemplate = (template, key) => {
  * All subscriptions that the node has confirmed are at the same log position at all times, so the
  * watches can be called at any moment. Changes wait in `#batch` until their position arrives. After
  * a reconnect they also wait in `#deferred`, until the last subscription has resumed. */
-export class State {
+export class SubscriptionState {
   /** The entries of the watched keys. @type {KeyMap<{value: any, version: string}>} */
   known = new KeyMap();
   /** With `persist`, this is fulfilled when `cache` is set or cannot be used.
@@ -83,13 +84,13 @@ export class State {
 
   #connection;
   #events;
-  /** The subscriptions, by name. @type {Map<string, Source>} */
-  #sources = new Map();
-  /** The subscriptions of patterns. @type {PatternMap<Source>} */
+  /** The subscriptions, by name. @type {Map<string, Subscription>} */
+  #subscriptions = new Map();
+  /** The subscriptions of patterns. @type {PatternMap<Subscription>} */
   #patterns = new PatternMap();
-  /** The subscriptions of live queries and query functions. @type {PatternMap<Source>} */
+  /** The subscriptions of live queries and query functions. @type {PatternMap<Subscription>} */
   #queries = new PatternMap();
-  /** The loaded subscriptions, by the id of their window. @type {MultiMap<Source>} */
+  /** The loaded subscriptions, by the id of their window. @type {MultiMap<Subscription>} */
   #byWindow = new MultiMap();
   /** The `fields` of the loaded subscriptions, by template. @type {MultiMap<NodeFields>} */
   #fields = new MultiMap();
@@ -107,16 +108,17 @@ export class State {
   #batch = [];
   /** Each of these functions applies a complete batch. @type {(() => void)[]} */
   #deferred = [];
-  /** The subscriptions that have not resumed since the socket was lost. @type {Set<Source>} */
+  /** The subscriptions that have not resumed since the socket was lost. @type {Set<Subscription>} */
   #outdated = new Set();
-  /** The subscriptions that wait for a login, or for the end of an outage. @type {Set<Source>} */
+  /** The subscriptions that wait for a login, or for the end of an outage.
+   * @type {Set<Subscription>} */
   #unrequested = new Set();
   /** The `watch` requests in flight, each with the number of earlier requests and the promise of
    * its end.
-   * @type {Map<Source[], {earlier: number, done: Promise<void>}>} */
+   * @type {Map<Subscription[], {earlier: number, done: Promise<void>}>} */
   #arriving = new Map();
 
-  /** @param {Connection} connection @param {StateEvents} events */
+  /** @param {ClientConnection} connection @param {StateEvents} events */
   constructor(connection, events) {
     this.#connection = connection;
     this.#events = events;
@@ -137,15 +139,15 @@ export class State {
 
   /** Whether the initial data of a subscription has arrived. @param {string} name */
   has(name) {
-    return !!this.#sources.get(name)?.isLoaded;
+    return !!this.#subscriptions.get(name)?.isLoaded;
   }
 
   /** The subscriptions that have a key: its patterns, and the live queries that list it.
    * @param {string} key */
   holdersOf(key) {
-    const sources = this.#patterns.matching(key);
-    for (const id of this.#windowIds.get(key)) sources.push(...this.#byWindow.get(id));
-    return sources;
+    const subscriptions = this.#patterns.matching(key);
+    for (const id of this.#windowIds.get(key)) subscriptions.push(...this.#byWindow.get(id));
+    return subscriptions;
   }
 
   /** The subscriptions whose pattern matches a key, including those of live queries.
@@ -156,7 +158,7 @@ export class State {
 
   /** Whether the state has the value of a key, or knows that there is none. @param {string} key */
   covers(key) {
-    /** @param {Source} source */
+    /** @param {Subscription} subscription */
     const hasAllKeys = ({ name, query, hasState, isLoaded }) => {
       if (!hasState || !isLoaded) return false;
       if (!query) return true;
@@ -184,47 +186,47 @@ export class State {
 
   /** Whether a result is from the cache, and not confirmed yet. @param {string} name */
   isCached(name) {
-    return !!this.#sources.get(name)?.cachedAt;
+    return !!this.#subscriptions.get(name)?.cachedAt;
   }
 
   /** Return the current result of a live query.
    * @param {string} name the name of its subscription */
   windowOf(name) {
-    return this.#windows.get(this.#sources.get(name)?.id ?? "");
+    return this.#windows.get(this.#subscriptions.get(name)?.id ?? "");
   }
 
   /** Subscribe, unless already subscribed.
-   * @param {Source} source It must be a new object, so that a late response to an earlier
-   *   subscription cannot mark this one as loaded. */
-  async watch(source) {
-    const before = this.#sources.get(source.name);
-    if (before && before.hasState >= source.hasState) return;
+   * @param {Subscription} subscription It must be a new object, so that a late response to an
+   *   earlier subscription cannot mark this one as loaded. */
+  async watch(subscription) {
+    const before = this.#subscriptions.get(subscription.name);
+    if (before && before.hasState >= subscription.hasState) return;
     if (before) this.#remove(before);
-    this.#sources.set(source.name, source);
-    (source.query ? this.#queries : this.#patterns).add(source);
-    if (this.opening && source.hasState) {
-      source.isReadingCache = true;
+    this.#subscriptions.set(subscription.name, subscription);
+    (subscription.query ? this.#queries : this.#patterns).add(subscription);
+    if (this.opening && subscription.hasState) {
+      subscription.isReadingCache = true;
       await this.opening;
-      if (this.#isActive(source)) await this.cache?.load(source);
-      source.isReadingCache = false;
-      this.#request([source]);
+      if (this.#isActive(subscription)) await this.cache?.load(subscription);
+      subscription.isReadingCache = false;
+      this.#request([subscription]);
       this.#events.onCacheRead();
     } else {
-      this.#request([source]);
+      this.#request([subscription]);
     }
   }
 
   /** @param {string} name */
   unwatch(name) {
-    const source = this.#sources.get(name);
-    if (!source) return;
-    const { query, isCall } = source;
-    this.#remove(source);
+    const subscription = this.#subscriptions.get(name);
+    if (!subscription) return;
+    const { query, isQueryFunction } = subscription;
+    this.#remove(subscription);
     for (const key of query ? [] : this.known.keysOf(name)) this.#spareKeys.add(key);
     this.#evict();
-    const isRequested = !this.#unrequested.delete(source) && !source.isReadingCache;
+    const isRequested = !this.#unrequested.delete(subscription) && !subscription.isReadingCache;
     if (!isRequested && !this.#connection.isReady) return;
-    const params = query ? { [isCall ? "call" : "query"]: query } : { patterns: [name] };
+    const params = query ? { [isQueryFunction ? "call" : "query"]: query } : { patterns: [name] };
     this.#connection.ask("unwatch", params).catch(() => {});
   }
 
@@ -234,14 +236,15 @@ export class State {
     if (!this.#mayRequest()) return;
     const waiting = [...this.#unrequested];
     this.#unrequested.clear();
-    /** @param {Source} source */
-    const isResumable = (source) => this.#outdated.has(source) && !source.query;
+    /** @param {Subscription} subscription */
+    const isResumable = (subscription) => this.#outdated.has(subscription) && !subscription.query;
     const patterns = waiting.filter(isResumable);
     for (let start = 0; start < patterns.length; start += MAX_PATTERNS) {
       this.#request(patterns.slice(start, start + MAX_PATTERNS), this.#position);
     }
-    for (const source of waiting) {
-      if (!isResumable(source)) this.#request([source], source.query ? this.#position : "");
+    for (const subscription of waiting) {
+      if (!isResumable(subscription))
+        this.#request([subscription], subscription.query ? this.#position : "");
     }
   }
 
@@ -251,27 +254,29 @@ export class State {
     this.requestWaiting();
     // A node that is cut off from its replica set refuses watches. If there are no subscriptions,
     // send an empty `watch` request to detect that.
-    const hasRequests = [...this.#sources.values()].some(({ isReadingCache }) => !isReadingCache);
+    const hasRequests = [...this.#subscriptions.values()].some(
+      ({ isReadingCache }) => !isReadingCache,
+    );
     const ends = [...this.#arriving.values()].map(({ done }) => done);
     await (hasRequests ? Promise.all(ends) : this.#connection.probe());
   }
 
   /** Discard the incomplete data of a lost socket. */
-  disconnect() {
+  lost() {
     // A failover may roll back the log entries from which these changes came.
     this.#batch = [];
     this.#deferred = [];
     this.#arriving.clear();
-    const sources = [...this.#sources.values()];
-    this.#unrequested = new Set(sources.filter(({ isReadingCache }) => !isReadingCache));
-    const isConfirmed = (/** @type {Source} */ { hasState, isLoaded, cachedAt }) =>
+    const subscriptions = [...this.#subscriptions.values()];
+    this.#unrequested = new Set(subscriptions.filter(({ isReadingCache }) => !isReadingCache));
+    const isConfirmed = (/** @type {Subscription} */ { hasState, isLoaded, cachedAt }) =>
       hasState && isLoaded && !cachedAt;
-    this.#outdated = new Set(sources.filter(isConfirmed));
+    this.#outdated = new Set(subscriptions.filter(isConfirmed));
   }
 
   /** Forget all subscriptions, live query results and keys. */
   clear() {
-    for (const source of this.#sources.values()) this.#remove(source);
+    for (const subscription of this.#subscriptions.values()) this.#remove(subscription);
     this.#unrequested.clear();
     this.known.clear();
     this.#evict();
@@ -279,7 +284,7 @@ export class State {
 
   /** Handle a `changes` notification. Only the last one of a batch has a log position.
    * @param {Changes} message */
-  change(message) {
+  changed(message) {
     this.#batch.push(message);
     if (message.position) this.#endBatch(message.position);
   }
@@ -297,43 +302,47 @@ export class State {
   }
 
   /** Record that a subscription has its initial data, from the node or from the offline cache.
-   * @param {Source} source @param {string | undefined} id of its window
+   * @param {Subscription} subscription @param {string | undefined} id of its window
    * @param {NodeFields[]} [fields] */
-  markLoaded(source, id, fields = []) {
-    if (!this.#isActive(source)) return;
+  markLoaded(subscription, id, fields = []) {
+    if (!this.#isActive(subscription)) return;
     // The fields of a template also apply to its keys outside the subscription's pattern.
-    const hasNewFields = source.fields
-      ? JSON.stringify(source.fields) !== JSON.stringify(fields)
+    const hasNewFields = subscription.fields
+      ? JSON.stringify(subscription.fields) !== JSON.stringify(fields)
       : fields.some(({ template }) => !this.#fields.has(template));
-    this.#events.onCoverage(hasNewFields ? "*" : source.pattern);
-    this.#unload(source);
+    this.#events.onCoverage(hasNewFields ? "*" : subscription.pattern);
+    this.#unload(subscription);
     // Each subscription adds objects of its own, although several may share one response.
-    Object.assign(source, { isLoaded: true, id, fields: fields.map((given) => ({ ...given })) });
-    if (id) this.#byWindow.add(id, source);
-    for (const added of source.fields ?? []) this.#fields.add(added.template, added);
-    this.#markSource(source);
+    Object.assign(subscription, {
+      isLoaded: true,
+      id,
+      fields: fields.map((given) => ({ ...given })),
+    });
+    if (id) this.#byWindow.add(id, subscription);
+    for (const added of subscription.fields ?? []) this.#fields.add(added.template, added);
+    this.#markSubscription(subscription);
   }
 
-  /** @param {Source} source */
-  #isActive(source) {
-    return this.#sources.get(source.name) === source;
+  /** @param {Subscription} subscription */
+  #isActive(subscription) {
+    return this.#subscriptions.get(subscription.name) === subscription;
   }
 
-  /** @param {Source} source */
-  #remove(source) {
-    this.cache?.release(source);
-    this.#sources.delete(source.name);
-    (source.query ? this.#queries : this.#patterns).delete(source);
-    this.#outdated.delete(source);
-    this.#unload(source);
+  /** @param {Subscription} subscription */
+  #remove(subscription) {
+    this.cache?.release(subscription);
+    this.#subscriptions.delete(subscription.name);
+    (subscription.query ? this.#queries : this.#patterns).delete(subscription);
+    this.#outdated.delete(subscription);
+    this.#unload(subscription);
   }
 
-  /** Release the window and the fields of a subscription. @param {Source} source */
-  #unload(source) {
-    for (const fields of source.fields ?? []) this.#fields.delete(fields.template, fields);
-    if (!source.id) return;
-    this.#byWindow.delete(source.id, source);
-    this.#spareWindows.add(source.id);
+  /** Release the window and the fields of a subscription. @param {Subscription} subscription */
+  #unload(subscription) {
+    for (const fields of subscription.fields ?? []) this.#fields.delete(fields.template, fields);
+    if (!subscription.id) return;
+    this.#byWindow.delete(subscription.id, subscription);
+    this.#spareWindows.add(subscription.id);
   }
 
   /** Evict the windows and keys that no subscription needs. */
@@ -358,24 +367,24 @@ export class State {
   }
 
   /** Request those of some subscriptions that have not ended, now or when it is possible.
-   * @param {Source[]} wanted several patterns, or one subscription of any kind
+   * @param {Subscription[]} wanted several patterns, or one subscription of any kind
    * @param {string} [since] a log position, after which only the changes are needed */
   #request(wanted, since = "") {
-    const sources = wanted.filter((source) => this.#isActive(source));
-    if (!sources.length) return;
+    const subscriptions = wanted.filter((subscription) => this.#isActive(subscription));
+    if (!subscriptions.length) return;
     if (!this.#mayRequest()) {
-      for (const source of sources) this.#unrequested.add(source);
+      for (const subscription of subscriptions) this.#unrequested.add(subscription);
       return;
     }
-    const done = this.#fetch(sources, since);
-    this.#arriving.set(sources, { earlier: this.requestCount++, done });
+    const done = this.#fetch(subscriptions, since);
+    this.#arriving.set(subscriptions, { earlier: this.requestCount++, done });
     return done;
   }
 
   /** Send a `watch` request, and handle its response.
-   * @param {Source[]} sources @param {string} since */
-  async #fetch(sources, since) {
-    const [{ name, pattern, query, isCall, hasState, cachedAt, expected }] = sources;
+   * @param {Subscription[]} subscriptions @param {string} since */
+  async #fetch(subscriptions, since) {
+    const [{ name, pattern, query, isQueryFunction, hasState, cachedAt, expected }] = subscriptions;
     const result = expected ?? this.windowOf(name)?.result;
     const isEarly = !this.#connection.isReady;
     try {
@@ -383,66 +392,72 @@ export class State {
         // A listener needs no keys, so fetch the current position first and watch from there.
         since = (await this.#connection.ask("watch", { patterns: [] })).position;
       }
-      const patterns = sources.map((source) => source.name).filter((its) => this.#sources.has(its));
+      const patterns = subscriptions
+        .map((subscription) => subscription.name)
+        .filter((its) => this.#subscriptions.has(its));
       const params = {
-        ...(query ? { [isCall ? "call" : "query"]: query } : { patterns }),
+        ...(query ? { [isQueryFunction ? "call" : "query"]: query } : { patterns }),
         digest: result?.digest,
         since: cachedAt ?? since,
       };
       await this.#connection.ask("watch", params, (response) =>
-        this.#accept(sources, response, result),
+        this.#accept(subscriptions, response, result),
       );
     } catch (/** @type {any} */ error) {
-      if (this.#arriving.has(sources)) await this.#recover(sources, since, isEarly, error);
+      if (this.#arriving.has(subscriptions))
+        await this.#recover(subscriptions, since, isEarly, error);
     }
   }
 
   /** Handle the response to `watch`. It ends the batch that has the subscription's initial data.
-   * @param {Source[]} sources
+   * @param {Subscription[]} subscriptions
    * @param {{position: string, reset: boolean, window?: string, fields?: NodeFields[]}} response
    * @param {CallResult} [result] the result whose digest the request has passed */
-  #accept(sources, { position, reset, window, fields }, result) {
+  #accept(subscriptions, { position, reset, window, fields }, result) {
     const received = new Set(this.#batch.flatMap(({ changes }) => changes.map(({ key }) => key)));
     for (const message of this.#batch.flatMap(({ windows = [] }) => windows)) {
       // The node has not repeated a result that the client has.
       if (result && message.digest === result.digest) Object.assign(message, result);
     }
-    this.#arriving.delete(sources);
-    for (const source of sources) this.#outdated.delete(source);
+    this.#arriving.delete(subscriptions);
+    for (const subscription of subscriptions) this.#outdated.delete(subscription);
     this.#endBatch(position, () => {
-      for (const source of sources.filter((candidate) => this.#isActive(candidate))) {
-        if (!reset) this.cache?.confirm(source, received);
-        for (const key of reset && !source.query ? this.known.keysOf(source.pattern) : []) {
+      for (const subscription of subscriptions.filter((candidate) => this.#isActive(candidate))) {
+        if (!reset) this.cache?.confirm(subscription, received);
+        for (const key of reset && !subscription.query
+          ? this.known.keysOf(subscription.pattern)
+          : []) {
           if (!received.has(key)) this.#put({ key, removed: true });
         }
-        this.markLoaded(source, window, fields);
-        source.cachedAt = undefined;
-        source.expected = undefined;
+        this.markLoaded(subscription, window, fields);
+        subscription.cachedAt = undefined;
+        subscription.expected = undefined;
       }
     });
     this.#events.onResponse();
   }
 
   /** Handle the failure of a `watch` request.
-   * @param {Source[]} sources @param {string} since
+   * @param {Subscription[]} subscriptions @param {string} since
    * @param {boolean} isEarly whether it was sent before the response to the login
    * @param {NuntwistError} error */
-  async #recover(sources, since, isEarly, error) {
+  async #recover(subscriptions, since, isEarly, error) {
     // Try another node, and keep the keys and the position for resuming there. A rate limit (on
     // building indexes) is no reason to switch nodes.
     const isUnavailable = isTemporary(error) && error.kind !== "rate_limited";
     if (isUnavailable && !this.#connection.isPaused) return this.#connection.reconnect();
-    this.#arriving.delete(sources);
+    this.#arriving.delete(subscriptions);
     // A write that the application has made at the login may grant the right.
     const mayHaveRight = isEarly && this.#events.hasWrites();
     if (isUnavailable) {
-      for (const source of sources) if (this.#isActive(source)) this.#unrequested.add(source);
-    } else if (sources.length > 1 || mayHaveRight) {
+      for (const subscription of subscriptions)
+        if (this.#isActive(subscription)) this.#unrequested.add(subscription);
+    } else if (subscriptions.length > 1 || mayHaveRight) {
       // The error does not say which pattern was refused, so request each separately.
-      await Promise.all(sources.map((source) => this.#request([source], since)));
-    } else if (this.#isActive(sources[0])) {
-      this.cache?.remove(sources[0]);
-      this.#events.onRefusal(sources[0].name, error);
+      await Promise.all(subscriptions.map((subscription) => this.#request([subscription], since)));
+    } else if (this.#isActive(subscriptions[0])) {
+      this.cache?.remove(subscriptions[0]);
+      this.#events.onRefusal(subscriptions[0].name, error);
     }
     this.#applyDeferred();
     this.#events.onResponse();
@@ -471,18 +486,18 @@ export class State {
   /** @param {any} change */
   #put(change) {
     const { key, removed } = change;
-    const sources = this.holdersOf(key);
-    this.#events.onKey(key, sources);
-    for (const source of sources) this.cache?.touch(source, key);
+    const subscriptions = this.holdersOf(key);
+    this.#events.onKey(key, subscriptions);
+    for (const subscription of subscriptions) this.cache?.touch(subscription, key);
     if (removed) this.known.delete(key);
     else this.known.set(key, change);
-    if (!sources.some(({ hasState }) => hasState)) this.#spareKeys.add(key);
+    if (!subscriptions.some(({ hasState }) => hasState)) this.#spareKeys.add(key);
   }
 
-  /** @param {Source} source */
-  #markSource(source) {
-    this.#events.onSource(source);
-    this.cache?.touch(source);
+  /** @param {Subscription} subscription */
+  #markSubscription(subscription) {
+    this.#events.onSubscription(subscription);
+    this.cache?.touch(subscription);
   }
 
   /** Record that a window no longer lists a key. @param {string} id @param {string} key */
@@ -498,7 +513,7 @@ export class State {
   #move({ id, keys, count, truncated, left = [], placed = [], prefixes, digest, value, error }) {
     /** @type {Window} */
     const window = this.#windows.get(id) ?? { keys: [], keySet: new Set(), prefixes: new Map() };
-    const sources = [...this.#byWindow.get(id)];
+    const subscriptions = [...this.#byWindow.get(id)];
     const moved = new Set([...left, ...placed.map(([, key]) => key)]);
     const before = window.keySet;
     this.#windows.set(id, window);
@@ -510,7 +525,7 @@ export class State {
     for (const key of before) {
       if (window.keySet.has(key)) continue;
       // The key may return with another value before the watches are called.
-      this.#events.onKey(key, sources);
+      this.#events.onKey(key, subscriptions);
       window.prefixes.delete(key);
       this.#leave(id, key);
     }
@@ -518,6 +533,6 @@ export class State {
     window.count = count;
     window.truncated = truncated;
     if (digest && (value !== undefined || error)) window.result = { digest, value, error };
-    for (const source of sources) this.#markSource(source);
+    for (const subscription of subscriptions) this.#markSubscription(subscription);
   }
 }

@@ -4,14 +4,15 @@
 import { invalid } from "./errors.js";
 import { isObject } from "./values.js";
 
-/** @import { Call, Request } from "./requests.js" */
+/** @import { Call, PendingRequest } from "./requests.js" */
 
 /** With `throttle`, one write or message of a key is sent in this interval. */
 export const THROTTLE_MS = 50;
 /** A key waits while this many of its writes have no response, so that a slow line does not fill
  * with outdated values. */
 const MAX_UNANSWERED = 10;
-/** This many writes of a key within BURST_MS are a burst, for which the console suggests the option. */
+/** This many writes of a key within BURST_MS are a burst, for which the console suggests the
+ * option. */
 const BURST_WRITES = 3;
 const BURST_MS = 1000;
 
@@ -44,7 +45,7 @@ const combinedPatch = (first, second) => {
 /** The throttled writes of a session. */
 export class Throttle {
   #onDue;
-  /** The open write of each key. @type {Map<string, Request>} */
+  /** The open write of each key. @type {Map<string, PendingRequest>} */
   #open = new Map();
   /** The keys whose interval is running, each with the keys that share it.
    * @type {Map<string, string[]>} */
@@ -58,7 +59,7 @@ export class Throttle {
     this.#onDue = onDue;
   }
 
-  /** Record a new request. @param {Request} request */
+  /** Record a new request. @param {PendingRequest} request */
   add(request) {
     // A key has one open write. If this call could not be combined into it, replacing it closes it.
     if (request.isThrottled) this.#open.set(request.params.key, request);
@@ -66,7 +67,7 @@ export class Throttle {
   }
 
   /** Find the open write into which a throttled call can be combined, and the value of both.
-   * @param {Call} call @returns {{request: Request, value: any} | undefined} */
+   * @param {Call} call @returns {{request: PendingRequest, value: any} | undefined} */
   combination({ method, params }) {
     const request = this.#open.get(params.key);
     if (request?.method !== method) return undefined;
@@ -78,7 +79,8 @@ export class Throttle {
   }
 
   /** Whether an open write must still wait.
-   * @param {Request} request @param {Request[]} earlier the writes before it, which have no response */
+   * @param {PendingRequest} request
+   * @param {PendingRequest[]} earlier the writes before it, which have no response */
   holds(request, earlier) {
     const { key } = request.params;
     if (this.#open.get(key) !== request) return false;
@@ -88,7 +90,8 @@ export class Throttle {
     return this.#intervals.has(key) || hasUnsent || ofKey.length >= MAX_UNANSWERED;
   }
 
-  /** Combine no more calls into a write, because it is about to be sent. @param {Request} request */
+  /** Combine no more calls into a write, because it is about to be sent.
+   * @param {PendingRequest} request */
   close(request) {
     if (this.#open.get(request.params.key) === request) this.#open.delete(request.params.key);
   }
@@ -126,12 +129,12 @@ export class ThrottleAdvice {
    * @type {Map<string, number>} */
   #counts = new Map();
   #countedSince = 0;
-  /** @type {WeakSet<Request>} */
+  /** @type {WeakSet<PendingRequest>} */
   #inBurst = new WeakSet();
   #hasWarnedOfDelay = false;
   #hasWarnedOfBurst = false;
 
-  /** Record a `set` or `merge` without the option. @param {Request} request */
+  /** Record a `set` or `merge` without the option. @param {PendingRequest} request */
   count(request) {
     if (request.stamp > this.#countedSince + BURST_MS) {
       this.#counts.clear();
@@ -142,7 +145,7 @@ export class ThrottleAdvice {
     if (count >= BURST_WRITES) this.#inBurst.add(request);
   }
 
-  /** Warn once that a rate limit delays throttled writes. @param {Request} request */
+  /** Warn once that a rate limit delays throttled writes. @param {PendingRequest} request */
   noteDelay({ isThrottled, params }) {
     if (!isThrottled || this.#hasWarnedOfDelay) return;
     this.#hasWarnedOfDelay = true;
@@ -153,7 +156,7 @@ export class ThrottleAdvice {
     );
   }
 
-  /** Suggest the option once, if a rate limit has refused a burst. @param {Request} request */
+  /** Suggest the option once, if a rate limit has refused a burst. @param {PendingRequest} request */
   noteRefusal(request) {
     if (!this.#inBurst.has(request) || this.#hasWarnedOfBurst) return;
     this.#hasWarnedOfBurst = true;

@@ -3,7 +3,15 @@
 // `S` is the schema that `nun-db types` writes, and `K` is the type of a key or of a pattern.
 
 import type { UploadOptions, WriteOptions } from "./nuntwist.js";
-import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
+import type {
+  Bound,
+  Database,
+  OnError,
+  Options,
+  Query,
+  WatchCallback,
+  Updated,
+} from "./nuntwist.js";
 import type { OnCallError, OnResult, PagedList, PagingOptions } from "./nuntwist.js";
 
 /** The type of the property `Name`, taken from each member of the union `T`. */
@@ -276,20 +284,20 @@ interface TypedMethods<S> {
   watch<K extends string>(
     pattern: Known<S, K>,
     query: TypedQuery<S, K> & { count: true },
-    callback: Tell<number>,
+    callback: WatchCallback<number>,
     onError?: OnError,
   ): () => void;
   /** Watch a key, or all keys of a pattern; returns a function that ends the watch. */
   watch<K extends string>(
     pattern: Known<S, K>,
-    callback: Tell<WatchedValue<S, K>>,
+    callback: WatchCallback<WatchedValue<S, K>>,
     onError?: OnError,
   ): () => void;
   /** Watch a query; returns a function that ends the watch. */
   watch<K extends string>(
     pattern: Known<S, K>,
     query: TypedQuery<S, K>,
-    callback: Tell<Map<string, StoredValue<S, K>>>,
+    callback: WatchCallback<Map<string, StoredValue<S, K>>>,
     onError?: OnError,
   ): () => void;
   /** Receive the messages of a key or a pattern; returns a function that unsubscribes. */

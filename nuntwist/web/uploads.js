@@ -4,7 +4,7 @@ import { abortReason, failure, NuntwistError, safely } from "./errors.js";
 import { operationsOf } from "./requests.js";
 import { copyOf, matches } from "./values.js";
 
-/** @import { Connection } from "./connection.js" */
+/** @import { ClientConnection } from "./connection.js" */
 /** @import { UploadOptions } from "./nuntwist.js" */
 /** @import { Call } from "./requests.js" */
 /** @import { Session } from "./session.js" */
@@ -33,7 +33,7 @@ function afterDelayOrAbort(milliseconds, signal, end) {
 }
 
 /** Send one chunk. Returns where to continue, or the `problem` that another attempt may overcome.
- * @param {Connection} connection @param {string} path @param {Blob} body
+ * @param {ClientConnection} connection @param {string} path @param {Blob} body
  * @param {AbortSignal} [signal]
  * @returns {Promise<{offset?: number, receipt?: string, problem?: string}>} */
 async function sendChunk(connection, path, body, signal) {
@@ -62,7 +62,7 @@ async function sendChunk(connection, path, body, signal) {
 }
 
 /** Send the bytes of a file, and return its receipt.
- * @param {Connection} connection @param {{url: string, chunk_bytes: number}} ticket
+ * @param {ClientConnection} connection @param {{url: string, chunk_bytes: number}} ticket
  * @param {Blob} file @param {UploadOptions} options */
 async function sendChunks(connection, ticket, file, { onprogress, signal }) {
   let offset = 0;

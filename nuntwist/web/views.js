@@ -7,7 +7,7 @@ import { MAX_IN_WINDOW } from "./state.js";
 import { cloneOf, compare } from "./values.js";
 
 /** @import { Pending } from "./pending.js" */
-/** @import { Source, State, Window } from "./state.js" */
+/** @import { Subscription, SubscriptionState, Window } from "./state.js" */
 /** The arguments of a watch's callback. `isReordered` says that the result differs from the last
  * one even if no key has changed.
  * @typedef {{result: any, changed: Set<string>, prefixes?: Map<string, number>,
@@ -90,8 +90,8 @@ export class QueryView {
   /** The last order of the keys, or the last count. @type {string | number | undefined} */
   #shape;
 
-  /** @param {Source} source @param {boolean} isBackwards whether to reverse the query's order
-   * @param {State} state @param {Pending} pending */
+  /** @param {Subscription} subscription @param {boolean} isBackwards whether to reverse the query's order
+   * @param {SubscriptionState} state @param {Pending} pending */
   constructor({ name, query }, isBackwards, state, pending) {
     this.#name = name;
     this.#query = query;

@@ -8,11 +8,11 @@ import { KeyView, PatternView, QueryView } from "./views.js";
 
 /** @import { OnCallError, OnError, OnResult, Query } from "./nuntwist.js" */
 /** @import { Pending } from "./pending.js" */
-/** @import { CallResult, Source, State } from "./state.js" */
+/** @import { CallResult, Subscription, SubscriptionState } from "./state.js" */
 /** @import { View, ViewUpdate } from "./views.js" */
 /** A watch or a listener.
  * @typedef {object} Watch
- * @property {Source} source Its subscription at the node, which equal watches share.
+ * @property {Subscription} subscription Its subscription at the node, which equal watches share.
  * @property {Set<string>} changed The keys that have changed since it was last called.
  * @property {number} [serial] Watches are called in the order in which they began.
  * @property {View} [view]
@@ -56,7 +56,7 @@ export class Watches {
   /** The lists of `watchPages`. Their cursors belong to one user, so they restart with the session.
    * @type {Set<{restart: () => void, skipWait: () => void}>} */
   lists = new Set();
-  /** @type {State} */
+  /** @type {SubscriptionState} */
   #state = /** @type {any} */ (undefined);
   /** @type {Pending} */
   #pending = /** @type {any} */ (undefined);
@@ -91,7 +91,7 @@ export class Watches {
   }
 
   /** Empty all results, and watch again in a new session.
-   * @param {State} state @param {Pending} pending */
+   * @param {SubscriptionState} state @param {Pending} pending */
   restart(state, pending) {
     this.#state = state;
     this.#pending = pending;
@@ -100,7 +100,7 @@ export class Watches {
     const watches = [...this.#watches];
     for (const watch of watches) {
       watch.refusal = undefined;
-      state.watch({ ...watch.source });
+      state.watch({ ...watch.subscription });
     }
     for (const watch of watches) if (this.#watches.has(watch)) watch.reset?.();
     for (const list of [...this.lists]) if (this.lists.has(list)) list.restart();
@@ -164,7 +164,7 @@ export class Watches {
     const reset = () => {
       const last = shown;
       shown = undefined;
-      const view = this.#viewOf(source, !!options.last);
+      const view = this.#viewOf(subscription, !!options.last);
       watch.changed = new Set();
       watch.view = view;
       watch.show = (changed) => report(view.update(changed));
@@ -174,9 +174,9 @@ export class Watches {
       const metadata = { pending: new Set(), fromCache: false, truncated: false };
       safely(() => callback(empty, keys, new Map(), metadata));
     };
-    const source = { name, pattern, query, hasState: true };
+    const subscription = { name, pattern, query, hasState: true };
     /** @type {Watch} */
-    const watch = { source, changed: new Set(), reset, onError };
+    const watch = { subscription, changed: new Set(), reset, onError };
     reset();
     return this.#add(watch);
   }
@@ -226,7 +226,7 @@ export class Watches {
     };
     const expected = latest.result;
     return this.#add({
-      source: { name, pattern: "", query, isCall: true, hasState: true, expected },
+      subscription: { name, pattern: "", query, isQueryFunction: true, hasState: true, expected },
       changed: new Set(),
       show,
       reset,
@@ -237,8 +237,8 @@ export class Watches {
   /** Begin to listen; returns a function that ends it.
    * @param {string} pattern @param {Function} hear @param {OnError} [onError] */
   listen(pattern, hear, onError) {
-    const source = { name: pattern, pattern, hasState: false };
-    return this.#add({ source, changed: new Set(), hear, onError });
+    const subscription = { name: pattern, pattern, hasState: false };
+    return this.#add({ subscription, changed: new Set(), hear, onError });
   }
 
   /** Deliver a published message to the listeners.
@@ -251,17 +251,17 @@ export class Watches {
   }
 
   /** Note that a key has changed for some subscriptions.
-   * @param {string} key @param {Source[]} sources */
-  markKey(key, sources) {
-    for (const watch of this.#watchesOf(sources)) {
+   * @param {string} key @param {Subscription[]} subscriptions */
+  markKey(key, subscriptions) {
+    for (const watch of this.#watchesOf(subscriptions)) {
       if (!watch.view) continue;
       watch.changed.add(key);
       this.#marked.add(watch);
     }
   }
 
-  /** Note that the result of a subscription may have changed. @param {Source} source */
-  markSource({ name }) {
+  /** Note that the result of a subscription may have changed. @param {Subscription} subscription */
+  markSubscription({ name }) {
     for (const watch of this.#byName.get(name)) this.#marked.add(watch);
   }
 
@@ -291,7 +291,7 @@ export class Watches {
     this.#marked.clear();
     this.#isNotifying = true;
     for (const watch of marked) {
-      if (!this.#watches.has(watch) || !this.#state.has(watch.source.name)) continue;
+      if (!this.#watches.has(watch) || !this.#state.has(watch.subscription.name)) continue;
       const { changed } = watch;
       watch.changed = new Set();
       watch.refusal = undefined;
@@ -312,10 +312,11 @@ export class Watches {
     }
   }
 
-  /** @param {Source[]} sources */
-  #watchesOf(sources) {
+  /** @param {Subscription[]} subscriptions */
+  #watchesOf(subscriptions) {
     const watches = [];
-    for (const { name } of sources) for (const watch of this.#byName.get(name)) watches.push(watch);
+    for (const { name } of subscriptions)
+      for (const watch of this.#byName.get(name)) watches.push(watch);
     return watches;
   }
 
@@ -334,12 +335,12 @@ export class Watches {
       if (wait > 0) watch.timer = setTimeout(() => this.#retry(watch), wait);
     }
     for (const watch of refused) {
-      const { source, reset, onError } = watch;
+      const { subscription, reset, onError } = watch;
       if (mayRecover) reset?.();
       if (watch.refusal === error.kind) continue;
       watch.refusal = error.kind;
       if (onError) safely(() => onError(error));
-      else console.error(`nuntwist: the watch of ${source.pattern} was refused:`, error);
+      else console.error(`nuntwist: the watch of ${subscription.pattern} was refused:`, error);
     }
   }
 
@@ -359,10 +360,10 @@ export class Watches {
     }
   }
 
-  /** @param {Source} source @param {boolean} isBackwards @returns {View} */
-  #viewOf(source, isBackwards) {
-    const { pattern, query } = source;
-    if (query) return new QueryView(source, isBackwards, this.#state, this.#pending);
+  /** @param {Subscription} subscription @param {boolean} isBackwards @returns {View} */
+  #viewOf(subscription, isBackwards) {
+    const { pattern, query } = subscription;
+    if (query) return new QueryView(subscription, isBackwards, this.#state, this.#pending);
     if (pattern.endsWith("*")) return new PatternView(pattern, this.#pending);
     return new KeyView(pattern, this.#pending);
   }
@@ -383,10 +384,10 @@ export class Watches {
   /** @param {Watch} watch */
   #start(watch) {
     this.#watches.add(watch);
-    this.#byName.add(watch.source.name, watch);
+    this.#byName.add(watch.subscription.name, watch);
     if (watch.hear) this.#listenerCount++;
     if (this.#ended) return;
-    this.#state.watch({ ...watch.source });
+    this.#state.watch({ ...watch.subscription });
     // An equal watch may have loaded the result already.
     this.#marked.add(watch);
     this.notifySoon();
@@ -396,7 +397,7 @@ export class Watches {
    * was running. @param {Watch} watch */
   #stop(watch) {
     if (!this.#watches.delete(watch)) return false;
-    const { name } = watch.source;
+    const { name } = watch.subscription;
     this.#byName.delete(name, watch);
     if (watch.hear) this.#listenerCount--;
     if (!this.#byName.has(name)) this.#state.unwatch(name);

@@ -1,7 +1,7 @@
-import type { Connection } from "./connection.js";
+import type { ClientConnection } from "./connection.js";
 import type { Outbox } from "./outbox.js";
 import type { Pending } from "./pending.js";
-import type { Source, State } from "./state.js";
+import type { Subscription, SubscriptionState } from "./state.js";
 export type Entry = {
     value: any;
     version?: string;
@@ -21,7 +21,7 @@ export type Head = Digest & {
     used: number;
 };
 export type Copy = {
-    source: Source;
+    subscription: Subscription;
     /**
      * The state at `position`.
      */
@@ -69,8 +69,8 @@ export type Copy = {
     isDropped?: boolean;
 };
 export type Session = {
-    connection: Connection;
-    state: State;
+    connection: ClientConnection;
+    state: SubscriptionState;
     pending: Pending;
     outbox: Outbox;
 };
@@ -86,25 +86,25 @@ export declare class Cache {
     constructor(context: Context);
     /** Load a new watch's cached keys from IndexedDB into the client's in-memory state, and save the
      * watch's changes from now on.
-     * @param {Source} source */
-    load(source: Source): Promise<void>;
+     * @param {Subscription} subscription */
+    load(subscription: Subscription): Promise<void>;
     /** Restore the cached values of the keys that the node did not send when it resumed a watch from
      * the cached log position. Those keys are unchanged on the node, but an overlapping watch may
      * have loaded other values for them.
-     * @param {Source} source @param {Set<string>} received */
-    confirm(source: Source, received: Set<string>): void;
+     * @param {Subscription} subscription @param {Set<string>} received */
+    confirm(subscription: Subscription, received: Set<string>): void;
     /** Record that a watch is changing, so that the next `commit` saves it.
-     * @param {Source} source @param {string} [key] the key that is changing, if any */
-    touch(source: Source, key?: string): void;
+     * @param {Subscription} subscription @param {string} [key] the key that is changing, if any */
+    touch(subscription: Subscription, key?: string): void;
     /** Schedule the changed watches for saving, now that the client has all changes up to the log
      * position `position`. Watches that the node has not confirmed yet are skipped.
      * @param {string} position */
     commit(position: string): void;
-    /** Stop updating the cache for a watch that has ended. Its stored rows remain. @param {Source}
-     * [source] */
-    release(source?: Source): void;
-    /** Delete a watch that the node has refused. @param {Source} source */
-    remove(source: Source): void;
+    /** Stop updating the cache for a watch that has ended. Its stored rows remain.
+     * @param {Subscription} [subscription] */
+    release(subscription?: Subscription): void;
+    /** Delete a watch that the node has refused. @param {Subscription} subscription */
+    remove(subscription: Subscription): void;
     /** Delete the user's watches, because the node has refused the login. */
     clear(): Promise<void>;
     /** Save the remaining changes, and close the storage.

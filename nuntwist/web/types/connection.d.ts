@@ -67,7 +67,7 @@ export type ConnectionEvents = {
     onStatus: (status: Status, problem?: Problem) => void;
 };
 /** One session with a database, which continues across reconnects. */
-export declare class Connection {
+export declare class ClientConnection {
     #private;
     /** The secret id of the session. */
     secret: string;

@@ -14,7 +14,7 @@ export declare const fetchHead: (address: string, path: string, timeout: number,
  *
  * Silence alone proves nothing, because the node may be busy or an upload may be slow. So the
  * client moves only if its node ignores a health check while another node passes a later one. */
-export declare class Watchdog {
+export declare class ResponseWatchdog {
     #private;
     /** @param {string[]} addresses of all nodes @param {string} address of the connected node
      * @param {(address: string) => void} move Called with the node to which to connect. */

@@ -68,7 +68,8 @@ export type Query = {
     last?: number;
 };
 export type Bound = string | number | boolean | null;
-export type Tell<S> = (state: S, changed: Set<string>, prefixes: Map<string, number>, metadata: Metadata) => void;
+export type WatchCallback<S> = (state: S, changed: Set<string>, prefixes: Map<string, number>, metadata: Metadata) => void;
+export type Tell<S> = WatchCallback<S>;
 export type Metadata = {
     pending: Set<string>;
     fromCache: boolean;
@@ -360,27 +361,28 @@ export declare class Database {
      * lack of permission is tried again after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
-     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
+     * @param {`${string}*`} pattern @param {WatchCallback<Map<string, T>>} callback
+     * @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch one key. Its value is undefined while it is missing.
      * @template [T=any]
      * @overload
-     * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
+     * @param {string} key @param {WatchCallback<T | undefined>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch the number of keys that match a query.
      * @overload
      * @param {string} pattern @param {Query & {count: true}} query
-     * @param {Tell<number>} callback @param {OnError} [onError]
+     * @param {WatchCallback<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
      * keys.
      * @template [T=any]
      * @overload
-     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
+     * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback
      * @param {OnError} [onError]
      * @returns {() => void} */
     /** @param {string} pattern @param {any[]} rest */
-    watch<T = any>(pattern: `${string}*`, callback: Tell<Map<string, T>>, onError?: OnError): () => void;
+    watch<T = any>(pattern: `${string}*`, callback: WatchCallback<Map<string, T>>, onError?: OnError): () => void;
     /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
      * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
@@ -388,27 +390,28 @@ export declare class Database {
      * lack of permission is tried again after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
-     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
+     * @param {`${string}*`} pattern @param {WatchCallback<Map<string, T>>} callback
+     * @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch one key. Its value is undefined while it is missing.
      * @template [T=any]
      * @overload
-     * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
+     * @param {string} key @param {WatchCallback<T | undefined>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch the number of keys that match a query.
      * @overload
      * @param {string} pattern @param {Query & {count: true}} query
-     * @param {Tell<number>} callback @param {OnError} [onError]
+     * @param {WatchCallback<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
      * keys.
      * @template [T=any]
      * @overload
-     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
+     * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback
      * @param {OnError} [onError]
      * @returns {() => void} */
     /** @param {string} pattern @param {any[]} rest */
-    watch<T = any>(key: string, callback: Tell<T | undefined>, onError?: OnError): () => void;
+    watch<T = any>(key: string, callback: WatchCallback<T | undefined>, onError?: OnError): () => void;
     /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
      * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
@@ -416,29 +419,30 @@ export declare class Database {
      * lack of permission is tried again after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
-     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
+     * @param {`${string}*`} pattern @param {WatchCallback<Map<string, T>>} callback
+     * @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch one key. Its value is undefined while it is missing.
      * @template [T=any]
      * @overload
-     * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
+     * @param {string} key @param {WatchCallback<T | undefined>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch the number of keys that match a query.
      * @overload
      * @param {string} pattern @param {Query & {count: true}} query
-     * @param {Tell<number>} callback @param {OnError} [onError]
+     * @param {WatchCallback<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
      * keys.
      * @template [T=any]
      * @overload
-     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
+     * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback
      * @param {OnError} [onError]
      * @returns {() => void} */
     /** @param {string} pattern @param {any[]} rest */
     watch(pattern: string, query: Query & {
         count: true;
-    }, callback: Tell<number>, onError?: OnError): () => void;
+    }, callback: WatchCallback<number>, onError?: OnError): () => void;
     /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's
      * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
@@ -446,27 +450,28 @@ export declare class Database {
      * lack of permission is tried again after each login. Returns a function that ends the watch.
      * @template [T=any]
      * @overload
-     * @param {`${string}*`} pattern @param {Tell<Map<string, T>>} callback @param {OnError} [onError]
+     * @param {`${string}*`} pattern @param {WatchCallback<Map<string, T>>} callback
+     * @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch one key. Its value is undefined while it is missing.
      * @template [T=any]
      * @overload
-     * @param {string} key @param {Tell<T | undefined>} callback @param {OnError} [onError]
+     * @param {string} key @param {WatchCallback<T | undefined>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch the number of keys that match a query.
      * @overload
      * @param {string} pattern @param {Query & {count: true}} query
-     * @param {Tell<number>} callback @param {OnError} [onError]
+     * @param {WatchCallback<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
     /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
      * keys.
      * @template [T=any]
      * @overload
-     * @param {string} pattern @param {Query} query @param {Tell<Map<string, T>>} callback
+     * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback
      * @param {OnError} [onError]
      * @returns {() => void} */
     /** @param {string} pattern @param {any[]} rest */
-    watch<T = any>(pattern: string, query: Query, callback: Tell<Map<string, T>>, onError?: OnError): () => void;
+    watch<T = any>(pattern: string, query: Query, callback: WatchCallback<Map<string, T>>, onError?: OnError): () => void;
     /** Receive the messages that other clients publish to a key or pattern. If the server refuses
      * the subscription, now or later, `onError` is called, and a subscription that lacked permission
      * is tried again after each login. Returns a function that unsubscribes.

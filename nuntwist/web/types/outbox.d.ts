@@ -1,5 +1,5 @@
-import type { Connection } from "./connection.js";
-import type { Request, StoredCall } from "./requests.js";
+import type { ClientConnection } from "./connection.js";
+import type { PendingRequest, StoredCall } from "./requests.js";
 import type { RecordKey } from "./storage.js";
 export type Stored = {
     key: RecordKey;
@@ -60,8 +60,8 @@ export declare class Outbox {
     loaded: Promise<boolean>;
     /** @param {import("./users.js").Users} users
      * @param {boolean} isDurable false if writes wait only in memory
-     * @param {Connection} connection @param {OutboxEvents} events */
-    constructor(users: import("./users.js").Users, isDurable: boolean, connection: Connection, events: OutboxEvents);
+     * @param {ClientConnection} connection @param {OutboxEvents} events */
+    constructor(users: import("./users.js").Users, isDurable: boolean, connection: ClientConnection, events: OutboxEvents);
     /** Whether the page must not send, because the stored writes are still being read. */
     get isLoading(): boolean;
     /** Return the timestamp that orders a new request in the queue. It is the device's time, but
@@ -70,26 +70,27 @@ export declare class Outbox {
     /** Take over the unfinished writes that closed tabs of the same user have left in storage. Does
      * nothing until the user is known. */
     adopt(): void;
-    /** Store a write at the end of this task. @param {Request} request */
-    add(request: Request): void;
+    /** Store a write at the end of this task. @param {PendingRequest} request */
+    add(request: PendingRequest): void;
     /** Whether a write may be in the storage, where a later page would find it.
      * @param {StoredCall} call */
     has({ params }: StoredCall): boolean;
     /** Return whether a request may be sent now. A write that is stored as unsent must first be
      * marked as sent in storage. In that case this returns false, and `onReady` is called when the
      * mark is stored.
-     * @param {Request} request */
-    maySend(request: Request): boolean;
+     * @param {PendingRequest} request */
+    maySend(request: PendingRequest): boolean;
     /** Replace the value of a write that `maySend` has not seen yet. Returns false, and changes
      * nothing, if another page may have adopted its record.
-     * @param {Request} request @param {any} value */
-    revise({ params }: Request, value: any): boolean;
+     * @param {PendingRequest} request @param {any} value */
+    revise({ params }: PendingRequest, value: any): boolean;
     /** Mark a write as unsent because the node has not run it. It is then sent as a new write,
      * which the node accepts even if it has lost the session.
-     * @param {Request} request */
-    markUnsent({ params }: Request): void;
-    /** Delete the record of a write that has a response or is abandoned. @param {Request} request */
-    remove(request: Request): void;
+     * @param {PendingRequest} request */
+    markUnsent({ params }: PendingRequest): void;
+    /** Delete the record of a write that has a response or is abandoned.
+     * @param {PendingRequest} request */
+    remove(request: PendingRequest): void;
     /** Save the stored writes and release them, so that another tab or session can take them over.
      * This is called when the page is frozen or unloaded, or the connection has ended. */
     leave(): void;

@@ -1,6 +1,6 @@
 import type { Operation, Options } from "./nuntwist.js";
 import type { Requests } from "./requests.js";
-import type { NodeFields, State } from "./state.js";
+import type { NodeFields, SubscriptionState } from "./state.js";
 export type Timed = Operation & {
     time?: number;
     stamp?: number;
@@ -25,10 +25,10 @@ export type Prediction = {
  * key with pending increments ignores notifications, and uses the sums in the responses. */
 export declare class Pending {
     #private;
-    /** @param {State} state
+    /** @param {SubscriptionState} state
      * @param {(count: number) => void} onChange It is called with the number of writes whenever
      *   that number or a value may have changed. */
-    constructor(state: State, onChange: (count: number) => void);
+    constructor(state: SubscriptionState, onChange: (count: number) => void);
     /** The value of a key with the pending writes; undefined if there is none. @param {string} key */
     valueOf(key: string): any;
     /** The keys of a pattern that may have a value. @param {string} pattern */
@@ -90,8 +90,8 @@ export type Queue = {
  * earlier updates of the key, and writes with compare-and-set on the key's version. */
 export declare class Updates {
     #private;
-    /** @param {State} state @param {Pending} pending @param {Requests} requests */
-    constructor(state: State, pending: Pending, requests: Requests);
+    /** @param {SubscriptionState} state @param {Pending} pending @param {Requests} requests */
+    constructor(state: SubscriptionState, pending: Pending, requests: Requests);
     /** Make the unfinished `update` calls of a key fail, so that they cannot undo a later write.
      * @param {string} key */
     cancel(key: string): void;

@@ -1,7 +1,7 @@
-import type { Connection } from "./connection.js";
-import type { Call, Request, Requests } from "./requests.js";
+import type { ClientConnection } from "./connection.js";
+import type { Call, PendingRequest, Requests } from "./requests.js";
 /** Tracks the ephemeral keys of the session, and restores them after a reconnect. */
-export declare class Presence {
+export declare class EphemeralKeys {
     #private;
     /** The session's ephemeral keys. `value` is undefined if it is unknown. `until` is the expiry
      * time, or 0 if the key does not expire.
@@ -10,10 +10,10 @@ export declare class Presence {
         value: any;
         until: number;
     }>;
-    /** @param {Connection} connection @param {Requests} requests */
-    constructor(connection: Connection, requests: Requests);
+    /** @param {ClientConnection} connection @param {Requests} requests */
+    constructor(connection: ClientConnection, requests: Requests);
     /** Mark all ephemeral keys for renewal, because a reconnect or an outage may remove them. */
-    resume(): void;
+    reconnected(): void;
     /** Update the predicted set of ephemeral keys for a new write, and return whether the write
      * changes such a key. The caller does not save such a write for later page loads, because the key
      * is removed when this page closes.
@@ -22,8 +22,8 @@ export declare class Presence {
     /** Discard the predicted set of ephemeral keys, so that the next `claim` computes it again. */
     dropClaims(): void;
     /** Record what a request has done to the ephemeral keys.
-     * @param {Request} request @param {any} result */
-    record(request: Request, result: any): void;
+     * @param {PendingRequest} request @param {any} result */
+    record(request: PendingRequest, result: any): void;
     /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending merge
      * needs the key, so it is a reason to wait only if its request has a condition: the renewal would
      * change the version, or store a patch that the node has refused. */

@@ -1,5 +1,5 @@
 import { NuntwistError } from "./errors.js";
-import type { Connection } from "./connection.js";
+import type { ClientConnection } from "./connection.js";
 import type { Outbox } from "./outbox.js";
 export type Call = {
     method: string;
@@ -68,7 +68,7 @@ export type Attempts = {
 };
 export type StoredCall = Call & Attempts;
 export type RequestState = "queued" | "sent" | "resent" | "early";
-export type Request = Call & Attempts & {
+export type PendingRequest = Call & Attempts & {
     id: number;
     stamp: number;
     state: RequestState;
@@ -76,7 +76,7 @@ export type Request = Call & Attempts & {
     resolve: (result: any) => void;
     reject: (error: any) => void;
 };
-export type NumberedWrite = Request & {
+export type NumberedWrite = PendingRequest & {
     once: number;
 };
 /** Throw `too_large` if the queue is full. @param {number} count the number of pending calls */
@@ -103,12 +103,12 @@ export declare const hasCondition: ({ if_version, if_exists }: {
 /** The requests of a session. Each is retried on every new socket until it has a response. */
 export declare class Requests {
     #private;
-    /** The pending requests, in order, by id. @type {Map<number, Request>} */
-    waiting: Map<number, Request>;
-    /** @param {Connection} connection @param {Outbox} outbox
+    /** The pending requests, in order, by id. @type {Map<number, PendingRequest>} */
+    waiting: Map<number, PendingRequest>;
+    /** @param {ClientConnection} connection @param {Outbox} outbox
      * @param {() => void} beforeSending Called first, to send what must precede the queued requests.
      * @param {(call: Call) => void} onCall Called before a call is queued. */
-    constructor(connection: Connection, outbox: Outbox, beforeSending: () => void, onCall: (call: Call) => void);
+    constructor(connection: ClientConnection, outbox: Outbox, beforeSending: () => void, onCall: (call: Call) => void);
     /** Send a request, with retries. Its promise settles after `confirm` and `settle`.
      * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
     call(call: Call, signal?: AbortSignal): Promise<any>;
@@ -135,7 +135,7 @@ export declare class Requests {
         id: number;
         result?: any;
         error?: any;
-    }, watchCount: number): void | Request;
+    }, watchCount: number): void | PendingRequest;
     /** Record that the node has not run the attempt in flight, and that the request is retried.
      * @param {number} id
      * @param {number} [pause] After a rate limit: for how many milliseconds no write is sent. Without

@@ -1,15 +1,15 @@
-import { Connection } from "./connection.js";
+import { ClientConnection } from "./connection.js";
 import { Outbox } from "./outbox.js";
 import { Pending, Updates } from "./pending.js";
-import { Presence } from "./presence.js";
+import { EphemeralKeys } from "./presence.js";
 import { Requests } from "./requests.js";
-import { State } from "./state.js";
+import { SubscriptionState } from "./state.js";
 import type { NuntwistError } from "./errors.js";
 import type { Problem, Settings, Status } from "./nuntwist.js";
 import type { Call } from "./requests.js";
 import type { Login, Users } from "./users.js";
 import type { Watches } from "./watches.js";
-export type Page = {
+export type SharedParts = {
     settings: Settings & {
         url: string[];
     };
@@ -63,16 +63,16 @@ export type SessionEvents = {
 /** A connection with its requests, and the client's copy of the data. */
 export declare class Session {
     #private;
-    /** @type {Connection} */
-    connection: Connection;
+    /** @type {ClientConnection} */
+    connection: ClientConnection;
     /** @type {Outbox} */
     outbox: Outbox;
     /** @type {Requests} */
     requests: Requests;
-    /** @type {Presence} */
-    presence: Presence;
-    /** @type {State} */
-    state: State;
+    /** @type {EphemeralKeys} */
+    presence: EphemeralKeys;
+    /** @type {SubscriptionState} */
+    state: SubscriptionState;
     /** @type {Pending} */
     pending: Pending;
     updates: Updates;
@@ -81,10 +81,10 @@ export declare class Session {
     /** Whether the session has ended because another page adopted its stored writes. */
     isTaken: boolean;
     /** Start connecting.
-     * @param {Page} page @param {Login | undefined} assumed the user to assume until the login
-     *   completes
+     * @param {SharedParts} shared
+     * @param {Login | undefined} assumed the user to assume until the login completes
      * @param {SessionEvents} events */
-    constructor({ settings, users, watches, concerns, isDurable }: Page, assumed: Login | undefined, events: SessionEvents);
+    constructor({ settings, users, watches, concerns, isDurable }: SharedParts, assumed: Login | undefined, events: SessionEvents);
     /** Act as the user of an earlier visit until the login completes. This is called if that user was
      * read from asynchronous storage after the session started.
      * @param {Login} login */

@@ -1,8 +1,8 @@
 import { KeyMap } from "./maps.js";
 import type { Cache } from "./cache.js";
-import type { Connection } from "./connection.js";
+import type { ClientConnection } from "./connection.js";
 import type { NuntwistError } from "./errors.js";
-export type Source = {
+export type Subscription = {
     /**
      * Equal subscriptions have the same name. That of a pattern is the pattern.
      */
@@ -15,10 +15,7 @@ export type Source = {
      * The parameters of a live query, or a function's name and arguments.
      */
     query?: any;
-    /**
-     * Whether it is a query function.
-     */
-    isCall?: boolean;
+    isQueryFunction?: boolean;
     /**
      * False for a listener of messages, which needs no stored values.
      */
@@ -73,15 +70,15 @@ export type Changes = {
 };
 export type StateEvents = {
     /**
-     * The entry of a key is about to change
-     * for these subscriptions.
+     * The entry of a key is
+     * about to change for these subscriptions.
      */
-    onKey: (key: string, sources: Source[]) => void;
+    onKey: (key: string, subscriptions: Subscription[]) => void;
     /**
-     * A subscription has been loaded, or the keys or
-     * counts of its live query may have changed.
+     * A subscription has been loaded,
+     * or the keys or counts of its live query may have changed.
      */
-    onSource: (source: Source) => void;
+    onSubscription: (subscription: Subscription) => void;
     /**
      * `covers` or `fieldsOf` is about to change for
      * keys of a pattern.
@@ -106,14 +103,14 @@ export type StateEvents = {
     hasWrites: () => boolean;
 };
 /** @import { Cache } from "./cache.js" */
-/** @import { Connection } from "./connection.js" */
+/** @import { ClientConnection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
 /** A subscription at the node: a key pattern, a live query or a query function.
- * @typedef {object} Source
+ * @typedef {object} Subscription
  * @property {string} name Equal subscriptions have the same name. That of a pattern is the pattern.
  * @property {string} pattern It is empty for a query function.
  * @property {any} [query] The parameters of a live query, or a function's name and arguments.
- * @property {boolean} [isCall] Whether it is a query function.
+ * @property {boolean} [isQueryFunction]
  * @property {boolean} hasState False for a listener of messages, which needs no stored values.
  * @property {boolean} [isLoaded] Whether it has its initial data, from the node or the cache.
  * @property {string} [id] The id of its window, once it is loaded.
@@ -135,13 +132,14 @@ export type StateEvents = {
  * function has a `result`, and no keys.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number, truncated?: boolean, result?: CallResult}} Window */
-/** A `changes` notification. @typedef {{position?: string, changes: any[], windows?: any[]}} Changes */
+/** A `changes` notification.
+ * @typedef {{position?: string, changes: any[], windows?: any[]}} Changes */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
- * @property {(key: string, sources: Source[]) => void} onKey The entry of a key is about to change
- *   for these subscriptions.
- * @property {(source: Source) => void} onSource A subscription has been loaded, or the keys or
- *   counts of its live query may have changed.
+ * @property {(key: string, subscriptions: Subscription[]) => void} onKey The entry of a key is
+ *   about to change for these subscriptions.
+ * @property {(subscription: Subscription) => void} onSubscription A subscription has been loaded,
+ *   or the keys or counts of its live query may have changed.
  * @property {(pattern: string) => void} onCoverage `covers` or `fieldsOf` is about to change for
  *   keys of a pattern.
  * @property {(name: string, error: NuntwistError) => void} onRefusal The node has refused a
@@ -156,7 +154,7 @@ export declare const MAX_IN_WINDOW = 1000;
  * All subscriptions that the node has confirmed are at the same log position at all times, so the
  * watches can be called at any moment. Changes wait in `#batch` until their position arrives. After
  * a reconnect they also wait in `#deferred`, until the last subscription has resumed. */
-export declare class State {
+export declare class SubscriptionState {
     #private;
     /** The entries of the watched keys. @type {KeyMap<{value: any, version: string}>} */
     known: KeyMap<{
@@ -170,8 +168,8 @@ export declare class State {
     cache: Cache | undefined;
     /** How many `watch` requests were sent. */
     requestCount: number;
-    /** @param {Connection} connection @param {StateEvents} events */
-    constructor(connection: Connection, events: StateEvents);
+    /** @param {ClientConnection} connection @param {StateEvents} events */
+    constructor(connection: ClientConnection, events: StateEvents);
     /** Whether the node is in the middle of a batch of changes, none of which is applied yet. */
     get isPartial(): boolean;
     /** How many of the `watch` requests, from the first on, are applied. It is -1 until the
@@ -181,10 +179,10 @@ export declare class State {
     has(name: string): boolean;
     /** The subscriptions that have a key: its patterns, and the live queries that list it.
      * @param {string} key */
-    holdersOf(key: string): Source[];
+    holdersOf(key: string): Subscription[];
     /** The subscriptions whose pattern matches a key, including those of live queries.
      * @param {string} key */
-    matching(key: string): Source[];
+    matching(key: string): Subscription[];
     /** Whether the state has the value of a key, or knows that there is none. @param {string} key */
     covers(key: string): boolean;
     /** The fields that the node fills in for a key, if the response to a watch has listed any.
@@ -198,9 +196,9 @@ export declare class State {
      * @param {string} name the name of its subscription */
     windowOf(name: string): Window | undefined;
     /** Subscribe, unless already subscribed.
-     * @param {Source} source It must be a new object, so that a late response to an earlier
-     *   subscription cannot mark this one as loaded. */
-    watch(source: Source): Promise<void>;
+     * @param {Subscription} subscription It must be a new object, so that a late response to an
+     *   earlier subscription cannot mark this one as loaded. */
+    watch(subscription: Subscription): Promise<void>;
     /** @param {string} name */
     unwatch(name: string): void;
     /** Request the subscriptions that have waited, if that is possible now. Patterns that were loaded
@@ -210,16 +208,16 @@ export declare class State {
      * right behind its login. */
     resume(): Promise<void>;
     /** Discard the incomplete data of a lost socket. */
-    disconnect(): void;
+    lost(): void;
     /** Forget all subscriptions, live query results and keys. */
     clear(): void;
     /** Handle a `changes` notification. Only the last one of a batch has a log position.
      * @param {Changes} message */
-    change(message: Changes): void;
+    changed(message: Changes): void;
     /** Change keys and the results of live queries. @param {Changes} message */
     apply({ changes, windows }: Changes): void;
     /** Record that a subscription has its initial data, from the node or from the offline cache.
-     * @param {Source} source @param {string | undefined} id of its window
+     * @param {Subscription} subscription @param {string | undefined} id of its window
      * @param {NodeFields[]} [fields] */
-    markLoaded(source: Source, id: string | undefined, fields?: NodeFields[]): void;
+    markLoaded(subscription: Subscription, id: string | undefined, fields?: NodeFields[]): void;
 }

@@ -1,5 +1,5 @@
-import type { Call, Request } from "./requests.js";
-/** @import { Call, Request } from "./requests.js" */
+import type { Call, PendingRequest } from "./requests.js";
+/** @import { Call, PendingRequest } from "./requests.js" */
 /** With `throttle`, one write or message of a key is sent in this interval. */
 export declare const THROTTLE_MS = 50;
 /** Throw `invalid` if the parameters of a throttled write cannot be combined with others.
@@ -10,19 +10,21 @@ export declare class Throttle {
     #private;
     /** @param {() => void} onDue Called when an interval has ended. */
     constructor(onDue: () => void);
-    /** Record a new request. @param {Request} request */
-    add(request: Request): void;
+    /** Record a new request. @param {PendingRequest} request */
+    add(request: PendingRequest): void;
     /** Find the open write into which a throttled call can be combined, and the value of both.
-     * @param {Call} call @returns {{request: Request, value: any} | undefined} */
+     * @param {Call} call @returns {{request: PendingRequest, value: any} | undefined} */
     combination({ method, params }: Call): {
-        request: Request;
+        request: PendingRequest;
         value: any;
     } | undefined;
     /** Whether an open write must still wait.
-     * @param {Request} request @param {Request[]} earlier the writes before it, which have no response */
-    holds(request: Request, earlier: Request[]): boolean;
-    /** Combine no more calls into a write, because it is about to be sent. @param {Request} request */
-    close(request: Request): void;
+     * @param {PendingRequest} request
+     * @param {PendingRequest[]} earlier the writes before it, which have no response */
+    holds(request: PendingRequest, earlier: PendingRequest[]): boolean;
+    /** Combine no more calls into a write, because it is about to be sent.
+     * @param {PendingRequest} request */
+    close(request: PendingRequest): void;
     /** Combine no more calls into the waiting writes, and let them be sent at once. */
     closeAll(): void;
     /** Begin the interval of a key. @param {string} key */
@@ -31,10 +33,10 @@ export declare class Throttle {
 /** Tells the developer once what a rate limit does to a drag, and what helps. */
 export declare class ThrottleAdvice {
     #private;
-    /** Record a `set` or `merge` without the option. @param {Request} request */
-    count(request: Request): void;
-    /** Warn once that a rate limit delays throttled writes. @param {Request} request */
-    noteDelay({ isThrottled, params }: Request): void;
-    /** Suggest the option once, if a rate limit has refused a burst. @param {Request} request */
-    noteRefusal(request: Request): void;
+    /** Record a `set` or `merge` without the option. @param {PendingRequest} request */
+    count(request: PendingRequest): void;
+    /** Warn once that a rate limit delays throttled writes. @param {PendingRequest} request */
+    noteDelay({ isThrottled, params }: PendingRequest): void;
+    /** Suggest the option once, if a rate limit has refused a burst. @param {PendingRequest} request */
+    noteRefusal(request: PendingRequest): void;
 }

@@ -1,5 +1,5 @@
 import type { UploadOptions, WriteOptions } from "./nuntwist.js";
-import type { Bound, Database, OnError, Options, Query, Tell, Updated } from "./nuntwist.js";
+import type { Bound, Database, OnError, Options, Query, WatchCallback, Updated } from "./nuntwist.js";
 import type { OnCallError, OnResult, PagedList, PagingOptions } from "./nuntwist.js";
 /** The type of the property `Name`, taken from each member of the union `T`. */
 type Part<T, Name> = T extends unknown ? T[Name & keyof T] : never;
@@ -163,11 +163,11 @@ interface TypedMethods<S> {
     /** Watch the number of keys that match a query; returns a function that ends the watch. */
     watch<K extends string>(pattern: Known<S, K>, query: TypedQuery<S, K> & {
         count: true;
-    }, callback: Tell<number>, onError?: OnError): () => void;
+    }, callback: WatchCallback<number>, onError?: OnError): () => void;
     /** Watch a key, or all keys of a pattern; returns a function that ends the watch. */
-    watch<K extends string>(pattern: Known<S, K>, callback: Tell<WatchedValue<S, K>>, onError?: OnError): () => void;
+    watch<K extends string>(pattern: Known<S, K>, callback: WatchCallback<WatchedValue<S, K>>, onError?: OnError): () => void;
     /** Watch a query; returns a function that ends the watch. */
-    watch<K extends string>(pattern: Known<S, K>, query: TypedQuery<S, K>, callback: Tell<Map<string, StoredValue<S, K>>>, onError?: OnError): () => void;
+    watch<K extends string>(pattern: Known<S, K>, query: TypedQuery<S, K>, callback: WatchCallback<Map<string, StoredValue<S, K>>>, onError?: OnError): () => void;
     /** Receive the messages of a key or a pattern; returns a function that unsubscribes. */
     listen<K extends string>(pattern: Known<S, K>, callback: (key: string, value: InputValue<S, K>, from: string) => void, onError?: OnError): () => void;
 }

@@ -1,5 +1,5 @@
 import type { Pending } from "./pending.js";
-import type { Source, State } from "./state.js";
+import type { Subscription, SubscriptionState } from "./state.js";
 export type ViewUpdate = {
     result: any;
     changed: Set<string>;
@@ -18,7 +18,7 @@ export type View = {
     isAffectedBy?: (key: string, value: any) => boolean;
 };
 /** @import { Pending } from "./pending.js" */
-/** @import { Source, State, Window } from "./state.js" */
+/** @import { Subscription, SubscriptionState, Window } from "./state.js" */
 /** The arguments of a watch's callback. `isReordered` says that the result differs from the last
  * one even if no key has changed.
  * @typedef {{result: any, changed: Set<string>, prefixes?: Map<string, number>,
@@ -54,9 +54,9 @@ export declare class PatternView implements View {
  * @implements {View} */
 export declare class QueryView implements View {
     #private;
-    /** @param {Source} source @param {boolean} isBackwards whether to reverse the query's order
-     * @param {State} state @param {Pending} pending */
-    constructor({ name, query }: Source, isBackwards: boolean, state: State, pending: Pending);
+    /** @param {Subscription} subscription @param {boolean} isBackwards whether to reverse the query's order
+     * @param {SubscriptionState} state @param {Pending} pending */
+    constructor({ name, query }: Subscription, isBackwards: boolean, state: SubscriptionState, pending: Pending);
     /** @param {string} key @param {any} value */
     isAffectedBy(key: string, value: any): boolean;
     /** @param {Set<string>} marked the keys whose values may have changed */

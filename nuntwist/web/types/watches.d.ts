@@ -1,13 +1,13 @@
 import { NuntwistError } from "./errors.js";
 import type { OnCallError, OnError, OnResult, Query } from "./nuntwist.js";
 import type { Pending } from "./pending.js";
-import type { CallResult, Source, State } from "./state.js";
+import type { CallResult, Subscription, SubscriptionState } from "./state.js";
 import type { View } from "./views.js";
 export type Watch = {
     /**
      * Its subscription at the node, which equal watches share.
      */
-    source: Source;
+    subscription: Subscription;
     /**
      * The keys that have changed since it was last called.
      */
@@ -56,8 +56,8 @@ export declare class Watches {
     /** Whether there is a watch that is not a listener. */
     get hasResults(): boolean;
     /** Empty all results, and watch again in a new session.
-     * @param {State} state @param {Pending} pending */
-    restart(state: State, pending: Pending): void;
+     * @param {SubscriptionState} state @param {Pending} pending */
+    restart(state: SubscriptionState, pending: Pending): void;
     /** Try the refused watches again, because a login may have brought other rights. */
     retry(): void;
     /** Begin a watch; returns a function that ends it.
@@ -83,10 +83,10 @@ export declare class Watches {
         from: string;
     }): void;
     /** Note that a key has changed for some subscriptions.
-     * @param {string} key @param {Source[]} sources */
-    markKey(key: string, sources: Source[]): void;
-    /** Note that the result of a subscription may have changed. @param {Source} source */
-    markSource({ name }: Source): void;
+     * @param {string} key @param {Subscription[]} subscriptions */
+    markKey(key: string, subscriptions: Subscription[]): void;
+    /** Note that the result of a subscription may have changed. @param {Subscription} subscription */
+    markSubscription({ name }: Subscription): void;
     /** Call the watches before the next frame, or in a microtask if the host has no frames. */
     notifySoon(): void;
     /** Call the loaded watches whose results have changed. They all show the last complete log

@@ -40,7 +40,7 @@ export async function watchPage(db, prefix, query, { signal, onPage, onError }) 
   const isCut = response.next !== undefined && fitting > 0 && fitting < query.limit;
   const limit = isCut ? fitting : query.limit;
   let isFirst = true;
-  /** @type {import("../../nuntwist.js").Tell<Map<string, any>>} */
+  /** @type {import("../../nuntwist.js").WatchCallback<Map<string, any>>} */
   const tell = (entries, changed, prefixes) => {
     const more = entries.size + prefixes.size >= limit;
     onPage({ entries, prefixes, changed: isFirst ? new Set() : changed, more });
