@@ -33,7 +33,7 @@ that the tutorial's rules allow for an address."""
 ROUND_TRIPS = (0.02, 0.3)
 """The shortest and the longest delay of a client's pongs, in seconds."""
 
-# These timeouts, in seconds, are those of nuntwist/web/connection.js for a client with one URL.
+# These timeouts, in seconds, are those of the JavaScript client with one URL.
 SILENCE = 35.0
 RESPONSE = 10.0
 FIRST_RETRY = 0.25

@@ -10,7 +10,9 @@ and ``maps.js`` finds keys by pattern. ``users.js`` remembers the last user, and
 ``order.js`` sorts as a live query does, and ``pages.js`` pages through a query function.
 ``presence.js`` restores ephemeral keys, and ``throttle.js`` combines the writes of a drag.
 ``write_kinds.js`` describes the kinds of write, and ``values.js`` checks and copies arguments.
-``uploads.js`` sends files, ``health.js`` detects a lost node, and ``host.js`` checks the runtime.
+``connector.js`` chooses the URL and the time of each attempt to connect, ``health.js`` detects a
+lost node, and ``node_clock.js`` estimates the node's time.
+``uploads.js`` sends files, and ``host.js`` checks the runtime.
 ``tokens.js`` calls the application's ``getToken``, and ``events.js`` its listeners.
 ``storage.js`` has the outbox's access to IndexedDB and ``localStorage``.
 ``accounts.js`` is a separate module that connects with the tokens of the accounts server.

@@ -1,19 +1,53 @@
-// The connection to a node: URL rotation, back-off, login, liveness checks and the status.
+// The connection to a node: the WebSocket, the login and the status. connector.js decides when and
+// where the next WebSocket is opened, and health.js when the present one is given up.
+//
+// A connection is in one phase:
+//
+//   waiting        The back-off before the next attempt is running.
+//   preparing      The attempt waits for an HTTP probe, or for `getToken`.
+//   opening        The WebSocket's handshake is in progress.
+//   open           The WebSocket is open, and the stored token is being read.
+//   loggingIn      The login is in flight. Watches may follow it at once.
+//   checkingUser   The login has its response. Later messages wait until its user is checked,
+//                  because they may have the data of another user.
+//   pausedAtLogin  The login has succeeded, but the node has lost its engine. Nothing is sent.
+//   catchingUp     Requests are sent, and the watches resume.
+//   online         The watches have resumed.
+//   paused         The node has lost its engine, and keeps the watches. Only reads are sent.
+//   frozen         The browser has stopped the page, as in the back/forward cache.
+//   ended          The connection has ended for good.
+//
+//   from               to             when
+//   waiting, frozen    preparing      the back-off ends, or the page wakes (`#open`)
+//   preparing          opening        the attempt has a token (`#dial`)
+//   opening            open           the handshake has succeeded (`#login`)
+//   open               loggingIn      the login is sent (`#sendToken`)
+//   loggingIn          checkingUser   its response arrives (`#handle`)
+//   checkingUser       catchingUp     the user is confirmed (`#login`)
+//   checkingUser       pausedAtLogin  the same, but the node has announced an outage (`#login`)
+//   catchingUp         online         all watches have their responses (`#catchUp`)
+//   online             paused         the node announces an outage (`#beginOutage`)
+//   paused             online         the outage ends (`#endOutage`)
+//   pausedAtLogin      catchingUp     the outage ends (`#endOutage`)
+//   any but the last   frozen         the browser stops the page (`#freeze`)
+//   any but the last   ended          the session is closed, refused or replaced (`end`)
+//   any before frozen  waiting        the attempt or the WebSocket has failed (`reconnect`)
+//
+// The renewal of a token changes no phase. It only holds requests back until it has its response.
 
+import { Connector, LAST_RETRY_MS } from "./connector.js";
 import { failure, isTemporary, NuntwistError, safely } from "./errors.js";
-import {
-  BalancerWatchdog,
-  fetchHead,
-  OutageWatchdog,
-  SLOW_OPEN_MS,
-  ResponseWatchdog,
-} from "./health.js";
+import { BalancerWatchdog, IdleWatchdog, OutageWatchdog, ResponseWatchdog } from "./health.js";
+import { SILENCE_MS } from "./health.js";
+import { NodeClock } from "./node_clock.js";
 import { TokenSource } from "./tokens.js";
 import { kindOf } from "./users.js";
 import { decode, encode, publicName, random } from "./values.js";
 
 /** @import { Problem, Settings, Status, Token } from "./nuntwist.js" */
 /** @import { Login, Users } from "./users.js" */
+/** @typedef {"waiting" | "preparing" | "opening" | "open" | "loggingIn" | "checkingUser" |
+ *   "pausedAtLogin" | "catchingUp" | "online" | "paused" | "frozen" | "ended"} Phase */
 /** The callbacks of a connection.
  * @typedef {object} ConnectionEvents
  * @property {() => void} onLoginSent A new socket has sent its login, which watches may follow.
@@ -38,40 +72,10 @@ import { decode, encode, publicName, random } from "./values.js";
  * @property {(status: Status, problem?: Problem) => void} onStatus Reports the status and its
  *   cause, which may both be unchanged. */
 
-/** How long the client waits for a node that does not respond at all before it tries the next URL.
- * The timeout grows by this amount after each round in which all URLs have failed. */
-const OPEN_MS = 5_000;
-/** After this time without a message from the node, the client sends a liveness probe. Since
- * version 2.1, a healthy node prevents that with an empty `changes` message every 25 s. */
-const SILENCE_MS = 35_000;
-/** The timeout of a liveness probe. */
-const PROBE_MS = 10_000;
-/** The back-off starts at FIRST_RETRY_MS, and doubles with each failure up to LAST_RETRY_MS. */
-const FIRST_RETRY_MS = 250;
-const LAST_RETRY_MS = 15_000;
-/** The longest back-off at a full or busy node, which could spend all its time on refusals. It
- * applies only if the node has not named a delay. */
-const LAST_BUSY_RETRY_MS = 60_000;
-/** A node that cannot be reached is usually restarting, and connection attempts put no load on it.
- * So the back-off is capped at RESTART_RETRY_MS for the first RESTART_ATTEMPTS attempts, which take
- * about a minute. */
-const RESTART_RETRY_MS = 1_000;
-const RESTART_ATTEMPTS = 120;
 /** This is added to the back-off while the database or its rules are missing. */
 const MISSING_MS = 5_000;
-/** Firefox delays new WebSockets to an address at which earlier ones have failed, until a minute
- * has passed without a failure. So after a failure, the client opens a WebSocket there only when an
- * HTTP probe succeeds or a waiting period ends. That period starts at FIRST_PROBING_MS, and doubles
- * with each failed WebSocket up to LAST_PROBING_MS. */
-const FIRST_PROBING_MS = 1000;
-const LAST_PROBING_MS = 70_000;
 /** The close code with which a full or overloaded node refuses a WebSocket. */
 const TRY_AGAIN_LATER = 4013;
-
-/** Check over HTTP whether a node is up, and return the status. The probe requests the client's
- * script, because nodes of all versions let any origin read that response.
- * @param {string} address of the node's WebSocket */
-const probeScript = async (address) => (await fetchHead(address, "nuntwist.js", OPEN_MS)).status;
 
 /** One session with a database, which continues across reconnects. */
 export class ClientConnection {
@@ -88,10 +92,6 @@ export class ClientConnection {
   /** The retry token for a write that is first sent now: that of the login, with the log index of
    * the latest position. @type {string | undefined} */
   retryToken;
-  /** @type {WebSocket | undefined} */
-  socket;
-  /** Whether the login on this socket has succeeded. */
-  isReady = false;
   /** The error that ended the connection for good. @type {NuntwistError | undefined} */
   ended;
 
@@ -99,63 +99,43 @@ export class ClientConnection {
   #events;
   #users;
   #tokens;
-  /** Whether a login is in flight. Writes wait for it, because it may return another user. */
-  #isLoggingIn = false;
-  /** The messages that have followed the response to a new socket's login. They wait until its user
-   * is checked, because they may have the data of another user.
-   * @type {any[] | undefined} */
-  #unchecked;
-  /** Whether a liveness probe waits for any message. */
-  #isProbing = false;
-  /** Whether `getToken` has failed in the last attempt to connect. */
-  #lacksToken = false;
+  #connector;
+  #clock = new NodeClock();
+  /** @type {Phase} */
+  #phase = "waiting";
+  /** It exists from the phase `opening` until the next disconnect. @type {WebSocket | undefined} */
+  #socket;
+  /** Whether a renewal is in flight. Requests wait for it, because it may return another user. */
+  #isRenewing = false;
+  /** The messages that have arrived in the phase `checkingUser`. @type {any[]} */
+  #unchecked = [];
   /** The token of the login on this socket: undefined before the login, and empty unless it is a
    * visitor's. Any other token is a secret that a route does not need.
    * @type {string | undefined} */
   #token;
-  /** Whether the browser has stopped the page, as in the back/forward cache. */
-  #isFrozen = false;
   /** Aborting this controller removes the listeners for browser events. */
   #listening = new AbortController();
   /** When `retryToken` was last renewed, or a probe was sent to renew it. */
   #retryTokenAt = 0;
-  #failures = 0;
-  #attempts = 0;
-  /** The address of the latest attempt to connect. */
-  #address = "";
-  /** The addresses whose last WebSocket has not opened. Each has a period during which, in Firefox
-   * or without a token, an HTTP probe must succeed before the next attempt.
-   * @type {Map<string, {since: number, duration: number}>} */
-  #unreachable = new Map();
-  /** The HTTP probe or the token for which the next socket waits.
-   * @type {Promise<unknown> | undefined} */
-  #preparing;
   /** The error message of the last failed login, kept so that a repeated error is logged only
    * once. */
   #loginFailure = "";
-  /** @type {any} */
-  #retry;
-  /** @type {any} */
-  #silence;
-  /** @type {any} */
-  #slowOpen;
+  #idle = new IdleWatchdog(
+    () => (this.isReady ? this.#ping() : this.reconnect()),
+    () => this.reconnect(),
+  );
   /** @type {ResponseWatchdog | BalancerWatchdog | undefined} */
   #watchdog;
   /** The watchdog of all sockets, if there is only one URL. */
   #balancer;
-  /** It exists while the node has paused the session. @type {OutageWatchdog | undefined} */
+  /** It exists during an outage, which the node may announce before it responds to the login.
+   * @type {OutageWatchdog | undefined} */
   #outage;
-  /** Lets a login continue that has waited for the end of a pause. @type {(value?: any) => void} */
-  #onResumed = () => {};
-  /** Whether the watches have caught up on this socket. */
-  #hasCaughtUp = false;
   /** The chunks of uploads that are in flight. @type {Set<AbortController>} */
   #chunks = new Set();
   /** The requests of `ask`, by id. @type {Map<string, any>} */
   #asked = new Map();
   #lastId = 0;
-  /** Clock offsets: the node's time minus `performance.now()`, and minus `Date.now()`. */
-  #ahead = [0, 0];
 
   /** @param {Settings & {url: string[]}} settings @param {Users} users
    * @param {Login | undefined} assumed what the first login is expected to return
@@ -170,34 +150,19 @@ export class ClientConnection {
     this.id = publicName(this.secret);
     this.#users = users;
     this.#events = events;
+    this.#connector = new Connector(settings.url, this.#tokens, {
+      // A chunk that was aborted at the disconnect could be retried at the old address.
+      onAddress: () => this.#abortChunks(),
+      onPrepared: () => this.#dial(),
+      onUnreachable: () => events.onStatus("offline", "unreachable"),
+      onFailure: (least, problem) => this.reconnect(least, problem),
+      onTokenError: (error) => this.#failLogin(error),
+    });
     if (settings.url.length === 1) {
       const ping = () => this.isReady && this.#ping();
       this.#balancer = new BalancerWatchdog(settings.url[0], ping, () => this.#redial());
     }
-    // If two tabs each stored a new anonymous user, the tab that was overwritten logs in again.
-    this.on("storage", () => {
-      const isAnonymous = this.isReady && !this.#tokens.given && this.user?.startsWith("anon:");
-      if (isAnonymous && users.readToken() !== users.ownToken) this.reconnect();
-    });
-    // When the network comes back, restart a connection attempt that is in progress. It began on
-    // the previous network, and may hang until its timeout.
-    this.on("online", () => (this.#preparing || this.socket?.readyState === 0) && this.reconnect());
-    for (const type of ["online", "offline", "visibilitychange"]) this.on(type, () => this.#wake());
-    // This event reports a move to another network, but also each new estimate of the bandwidth. So
-    // it must not cause an attempt to connect, nor postpone the timeout of a probe.
-    const probeIfOpen = () => this.isReady && !this.#isProbing && this.#check();
-    const network = Reflect.get(globalThis.navigator ?? {}, "connection");
-    network?.addEventListener?.("change", probeIfOpen, { signal: this.#listening.signal });
-    // Prefer to disconnect on `freeze`. It comes after `pagehide`, so writes that the application
-    // makes in a `pagehide` listener are still sent.
-    const hasFreeze = "onfreeze" in (globalThis.document ?? {});
-    const freeze = () => this.#freeze();
-    // A browser without the `freeze` event disconnects on `pagehide`. That listener is added during
-    // the capturing phase, so that it runs after the application's own listeners.
-    const last = { once: true, signal: this.#listening.signal };
-    if (hasFreeze) this.on("freeze", freeze);
-    else this.on("pagehide", () => addEventListener("pagehide", freeze, last));
-    this.on(hasFreeze ? "resume" : "pageshow", () => this.#resume());
+    this.#listenToBrowser();
     this.#open();
   }
 
@@ -208,14 +173,19 @@ export class ClientConnection {
     return this.user === null ? [kindOf(this.#settings)] : this.user;
   }
 
+  /** Whether the session has logged in on this socket, and may use it. */
+  get isReady() {
+    return this.#phase === "catchingUp" || this.#phase === "online" || this.#phase === "paused";
+  }
+
   /** Whether a request that is sent now is certain to run as `user`. */
   get canRead() {
-    return this.isReady && !this.#isLoggingIn;
+    return this.isReady && !this.#isRenewing;
   }
 
   /** Whether a new socket waits for a login that is likely to succeed. */
   get hasSentLogin() {
-    return this.#isLoggingIn && !this.isReady && !this.#loginFailure;
+    return (this.#phase === "loggingIn" || this.#phase === "checkingUser") && !this.#loginFailure;
   }
 
   get canWrite() {
@@ -231,7 +201,7 @@ export class ClientConnection {
    * @param {Login} login */
   assume({ user, ahead }) {
     this.user = user;
-    this.#ahead[1] = ahead;
+    this.#clock.wallOffset = ahead;
   }
 
   /** Generate 32 random hexadecimal digits. */
@@ -239,11 +209,9 @@ export class ClientConnection {
     return random(this.#settings.getRandomValues);
   }
 
-  /** Estimate the node's time, in milliseconds. While online, use `performance.now()`, which
-   * ignores changes of the system clock. While offline, use `Date.now()`, because
-   * `performance.now()` stops while the device sleeps. */
+  /** Estimate the node's time, in milliseconds. */
   now() {
-    return this.isReady ? performance.now() + this.#ahead[0] : Date.now() + this.#ahead[1];
+    return this.#clock.now(this.isReady);
   }
 
   /** Listen to an event of the browser until the connection ends.
@@ -263,8 +231,8 @@ export class ClientConnection {
     }
     if ("id" in message) this.#watchdog?.sent();
     // A closing socket would drop the message too, but log an error. Its `close` event follows.
-    if (this.socket && this.socket.readyState >= this.socket.CLOSING) return;
-    this.socket?.send(text);
+    if (this.#socket && this.#socket.readyState >= this.#socket.CLOSING) return;
+    this.#socket?.send(text);
   }
 
   /** Send a request on the current socket only. If the socket is lost, the promise never
@@ -296,37 +264,12 @@ export class ClientConnection {
   reconnect(least = 0, problem, status = "offline") {
     this.#events.onLosing();
     // `onLosing` calls watch callbacks, which may have closed the database.
-    if (this.ended) return;
-    this.#warnIfUnreachable();
-    this.#disconnect();
-    // With full jitter, thousands of clients reconnect over several seconds and not all at once.
-    const limit = problem === "busy" && !least ? LAST_BUSY_RETRY_MS : this.#backOffLimit();
-    const most = Math.min(limit, FIRST_RETRY_MS * 2 ** this.#failures++);
-    this.#retry = setTimeout(() => this.#open(), least + Math.random() * most);
-    this.#events.onStatus(status, this.#unreachable.has(this.#address) ? "unreachable" : problem);
-  }
-
-  /** Warn once if every URL has failed before the first login, which suggests a wrong address.
-   * Unlike a browser, Node.js does not log a failed WebSocket. */
-  #warnIfUnreachable() {
-    const { url } = this.#settings;
-    const isEndOfFirstRound = !this.login && this.#failures === url.length - 1;
-    // On a phone, it is normal to start offline.
-    const isNodeJs = Reflect.get(globalThis, "process")?.versions?.node;
-    if (!isNodeJs || !isEndOfFirstRound) return;
-    if (!url.every((address) => this.#unreachable.has(address))) return;
-    // A URL may contain the password of a proxy.
-    const addresses = url.map((address) => address.replace(/\/\/[^/]*@/, "//")).join(", ");
-    console.warn(
-      `nuntwist: cannot reach ${addresses}; retrying. Check that the node runs, and that "url" has its HTTP port.`,
-    );
-  }
-
-  /** The longest back-off after the attempt that has just failed, in milliseconds. */
-  #backOffLimit() {
-    const { url } = this.#settings;
-    const isUnreachable = this.#unreachable.has(url[(this.#attempts - 1) % url.length]);
-    return isUnreachable && this.#failures < RESTART_ATTEMPTS ? RESTART_RETRY_MS : LAST_RETRY_MS;
+    if (this.#phase === "ended" || this.#phase === "frozen") return;
+    const connector = this.#connector;
+    if (!this.login) connector.warnIfUnreachable();
+    this.#disconnect("waiting");
+    connector.backOff(() => this.#open(), least, problem);
+    this.#events.onStatus(status, connector.isUnreachable ? "unreachable" : problem);
   }
 
   /** End the connection for good.
@@ -336,246 +279,26 @@ export class ClientConnection {
     if (this.ended) return;
     this.ended = error;
     this.#listening.abort();
-    for (const chunk of this.#chunks) chunk.abort();
-    this.#disconnect(1000);
+    this.#abortChunks();
+    this.#disconnect("ended");
     if (status) this.#events.onStatus(status, status === "refused" ? "login_refused" : undefined);
     this.#events.onEnd(error, status === "refused");
   }
 
-  /** Try the next URL. Firefox delays a WebSocket by up to a minute after repeated failures (RFC
-   * 6455, section 7.2.3), so in Firefox an HTTP probe first checks that the node is up. The probe
-   * also spares a `getToken` that fails while the node is down. A security policy or a proxy may
-   * block the probe, so failed probes postpone the attempt only for a limited time. */
-  #open() {
-    clearTimeout(this.#retry);
-    this.#retry = undefined;
-    const { url } = this.#settings;
-    const address = url[this.#attempts++ % url.length];
-    const period = this.#unreachable.get(address);
-    const isFirefox = globalThis.navigator?.userAgent?.includes("Firefox/");
-    const hasFailed = period && performance.now() < period.since + period.duration;
-    const needsProbe = hasFailed && (isFirefox || this.#lacksToken);
-    if (!needsProbe) return this.#attempt(address);
-    const probing = probeScript(address);
-    this.#preparing = probing;
-    probing.then((status) => {
-      if (probing !== this.#preparing) return;
-      if (status < 500) this.#attempt(address);
-      else this.reconnect();
-    });
-  }
-
-  /** Get a token if necessary, and then open a WebSocket. In the other order, a slow `getToken`
-   * would use up the time that the node allows for the login. @param {string} address */
-  #attempt(address) {
-    this.#address = address;
-    // A chunk that was aborted at the disconnect could be retried at the old address.
-    for (const chunk of this.#chunks) chunk.abort();
-    const last = this.#unreachable.get(address);
-    const longest = this.#lacksToken ? LAST_RETRY_MS : LAST_PROBING_MS;
-    const duration = last ? Math.min(longest, 2 * last.duration) : FIRST_PROBING_MS;
-    this.#unreachable.set(address, { since: performance.now(), duration });
-    if (this.#tokens.isFresh) this.#dial(address);
-    else this.#awaitToken(address);
-  }
-
-  /** Open a WebSocket when `getToken` returns. If it is slow or fails, an HTTP probe finds out
-   * whether the node is down too. @param {string} address */
-  async #awaitToken(address) {
-    const fetching = this.#tokens.fetch();
-    this.#preparing = fetching;
-    const isCurrent = () => fetching === this.#preparing;
-    // A service worker would serve the client's script from its cache, so use another path.
-    const isDown = async () =>
-      isCurrent() && (await fetchHead(address, "healthz", OPEN_MS)).status >= 500;
-    // An offline page must not wait for a `getToken` that keeps retrying.
-    const patience = globalThis.navigator?.onLine === false ? 0 : SLOW_OPEN_MS;
-    this.#slowOpen = setTimeout(async () => {
-      if (this.#tokens.mayQueue && patience) return;
-      if ((await isDown()) && isCurrent()) this.#events.onStatus("offline", "unreachable");
-    }, patience);
-    try {
-      const token = await fetching;
-      if (!isCurrent()) return;
-      clearTimeout(this.#slowOpen);
-      this.#tokens.keep(token);
-      this.#lacksToken = false;
-      this.#dial(address);
-    } catch (/** @type {any} */ error) {
-      const backOff = this.#tokens.mayQueue && error.backOff;
-      const isUnreachable = !backOff && (await isDown());
-      if (!isCurrent()) return;
-      this.#tokens.markStale();
-      this.#lacksToken = true;
-      if (!isUnreachable) this.#unreachable.delete(address);
-      if (backOff) this.reconnect(backOff.ms, backOff.problem);
-      else this.#failLogin(error);
-    }
-  }
-
-  /** Log in with a new token, and repeat that after a failure. The old token's expiry ends the
-   * connection, and so the attempts.
-   * @param {number} expires when the old token expires, as `Date.now()` counts
-   * @param {number} [retries] how often this renewal was repeated already */
-  async #renew(expires, retries = 0) {
-    const { socket } = this;
-    try {
-      const token = await this.#tokens.fetch();
-      // Many providers return their cached token until shortly before it expires.
-      if (token !== this.#tokens.given) return await this.#sendToken(socket, token);
-    } catch {
-      // The old token is still valid. If it expires, the reconnect reports the error.
-    } finally {
-      this.#events.onRenewal();
-    }
-    if (socket !== this.socket) return;
-    this.#tokens.retryRenewal(() => this.#renew(expires, retries + 1), expires, retries);
-  }
-
-  /** Open a WebSocket. @param {string} address */
-  #dial(address) {
-    const { database, url } = this.#settings;
-    // The node ignores the query string; a proxy can use it to route to a replica set.
-    const query = `?database=${encodeURIComponent(database)}`;
-    const Socket = this.#settings.WebSocket ?? WebSocket;
-    /** @type {WebSocket} */
-    const socket = new Socket(address + query);
-    this.#preparing = undefined;
-    this.socket = socket;
-    this.#watchdog = this.#balancer ?? new ResponseWatchdog(url, address, this.#move);
-    this.#balancer?.start();
-    socket.onopen = () => {
-      this.#balancer?.opened();
-      clearTimeout(this.#slowOpen);
-      this.#unreachable.delete(address);
-      this.#login(socket);
-    };
-    // Node.js delivers several messages in one task. Chain them, so that code which awaits a
-    // response runs before the next message is handled.
-    let inbox = Promise.resolve();
-    socket.onmessage = ({ data }) => {
-      inbox = inbox.then(() => safely(() => socket === this.socket && this.#receive(data)));
-    };
-    const onLost = (/** @type {any} */ event) => {
-      if (socket !== this.socket) return;
-      if (event?.code !== TRY_AGAIN_LATER) return this.reconnect();
-      // Firefox may skip the open event if the close frame arrives with the handshake.
-      this.#unreachable.delete(address);
-      this.#balancer?.refused();
-      // A refusal counts twice, so that a crowd backs off sooner.
-      this.#failures++;
-      this.reconnect(0, "busy");
-    };
-    socket.onclose = onLost;
-    socket.onerror = onLost;
-    this.#awaitOpen(socket, address);
-  }
-
-  /** Reconnect to a node that is ready. @param {string} address */
-  #move = (address) => {
-    this.#attempts = this.#settings.url.indexOf(address);
-    this.reconnect();
-  };
-
-  /** Wait until the node has its engine again, or another node is ready.
-   * @param {number} spread the time over which clients spread their checks, in milliseconds */
-  #beginOutage(spread) {
-    const { url } = this.#settings;
-    // A new socket waits only after each URL was tried, and before it has requested its watches.
-    const mayWait = this.isReady ? this.#hasCaughtUp : this.#failures >= url.length;
-    if (!mayWait) return this.reconnect(0, "unavailable");
-    const others = url.filter((address) => address !== this.#address);
-    this.#outage ??= new OutageWatchdog(others.length ? others : url, this.#move);
-    this.#outage.spreadOver(spread);
-    this.#events.onStatus("offline", "unavailable");
-  }
-
-  #endOutage() {
-    if (!this.#outage) return;
-    this.#outage.stop();
-    this.#outage = undefined;
-    if (!this.isReady) return this.#onResumed();
-    this.#events.onResume();
-    this.#events.onStatus("online");
-  }
-
-  /** Connect again soon, because a node is ready at the URL. The watchdog has its own back-off. */
-  #redial() {
-    this.#unreachable.delete(this.#address);
-    this.#failures = 0;
-    this.reconnect();
-  }
-
-  /** Start the connect timeout. A busy node queues handshakes, and each new attempt adds to its
-   * load. So the timeout is short only if the node seems dead and there is another one to try.
-   * @param {WebSocket} socket @param {string} address */
-  #awaitOpen(socket, address) {
-    const { url } = this.#settings;
-    if (url.length === 1) return this.#resetIdleTimer();
-    const round = 1 + Math.floor(this.#failures / url.length);
-    this.#resetIdleTimer(Math.min(SILENCE_MS, OPEN_MS * round));
-    this.#slowOpen = setTimeout(async () => {
-      const isAlive = (await probeScript(address)) === 200;
-      const isOpening = socket === this.socket && this.#unreachable.has(address);
-      if (isAlive && isOpening) this.#resetIdleTimer(SILENCE_MS - SLOW_OPEN_MS);
-    }, SLOW_OPEN_MS);
-  }
-
-  /** After a sleep or a network change the connection may be half-open, so check it at once. */
-  #wake() {
-    if (this.#retry) this.#open();
-    else if (this.isReady) this.#check();
-  }
-
-  /** Disconnect when the page is frozen. Otherwise the browser would keep the socket open, and the
-   * node would keep the page's ephemeral keys. */
-  #freeze() {
-    this.#isFrozen = true;
-    this.#tokens.markStale();
-    this.#disconnect(1000);
-    this.#events.onStatus("offline");
-  }
-
-  #resume() {
-    if (!this.#isFrozen) return;
-    this.#isFrozen = false;
-    this.#open();
-  }
-
-  /** Restart the idle timer. @param {number} [timeout] in milliseconds */
-  #resetIdleTimer(timeout = SILENCE_MS) {
-    this.#isProbing = false;
-    clearTimeout(this.#silence);
-    this.#silence = setTimeout(() => (this.isReady ? this.#check() : this.reconnect()), timeout);
-  }
-
-  #check() {
-    this.#isProbing = true;
-    clearTimeout(this.#silence);
-    this.#silence = setTimeout(() => this.reconnect(), PROBE_MS);
-    this.#ping();
-  }
-
-  #ping() {
-    // Save the returned log position, from which a reconnect resumes. Otherwise it would become too
-    // old to resume from while only unwatched keys change.
-    this.probe(({ position }) => this.#events.onPosition(position));
-  }
-
   /** Return the HTTP address of a path on the current node. @param {string} path */
   urlOf(path) {
-    return this.#address.replace(/^ws(.*)\/v1\/ws$/, "http$1") + path;
+    return this.#connector.address.replace(/^ws(.*)\/v1\/ws$/, "http$1") + path;
   }
 
   /** Track a chunk of an upload, which may be the only request that can reveal a frozen node. It is
    * aborted when the client reconnects or ends. Returns a function to call when the attempt is over.
    * @param {AbortController} chunk */
   trackChunk(chunk) {
-    const { socket } = this;
+    const socket = this.#socket;
     this.#watchdog?.sent();
     this.#chunks.add(chunk);
     return () => {
-      if (socket === this.socket) this.#watchdog?.received(true);
+      if (socket === this.#socket) this.#watchdog?.received(true);
       this.#chunks.delete(chunk);
     };
   }
@@ -590,35 +313,173 @@ export class ClientConnection {
     return fetch(this.urlOf(path), { ...options, headers });
   }
 
+  #listenToBrowser() {
+    const users = this.#users;
+    // If two tabs each stored a new anonymous user, the tab that was overwritten logs in again.
+    this.on("storage", () => {
+      const isAnonymous = this.isReady && !this.#tokens.given && this.user?.startsWith("anon:");
+      if (isAnonymous && users.readToken() !== users.ownToken) this.reconnect();
+    });
+    // When the network comes back, restart a connection attempt that is in progress. It began on
+    // the previous network, and may hang until its timeout.
+    this.on("online", () => {
+      if (this.#phase === "preparing" || this.#phase === "opening") this.reconnect();
+    });
+    for (const type of ["online", "offline", "visibilitychange"]) this.on(type, () => this.#wake());
+    // This event reports a move to another network, but also each new estimate of the bandwidth. So
+    // it must not cause an attempt to connect, nor postpone the timeout of a probe.
+    const probeIfOpen = () => this.isReady && !this.#idle.isProbing && this.#idle.probe();
+    const network = Reflect.get(globalThis.navigator ?? {}, "connection");
+    network?.addEventListener?.("change", probeIfOpen, { signal: this.#listening.signal });
+    // Prefer to disconnect on `freeze`. It comes after `pagehide`, so writes that the application
+    // makes in a `pagehide` listener are still sent.
+    const hasFreeze = "onfreeze" in (globalThis.document ?? {});
+    const freeze = () => this.#freeze();
+    // A browser without the `freeze` event disconnects on `pagehide`. That listener is added during
+    // the capturing phase, so that it runs after the application's own listeners.
+    const last = { once: true, signal: this.#listening.signal };
+    if (hasFreeze) this.on("freeze", freeze);
+    else this.on("pagehide", () => addEventListener("pagehide", freeze, last));
+    this.on(hasFreeze ? "resume" : "pageshow", () => this.#phase === "frozen" && this.#open());
+  }
+
+  /** After a sleep or a network change the connection may be half-open, so check it at once. */
+  #wake() {
+    if (this.#phase === "waiting") this.#open();
+    else if (this.isReady) this.#idle.probe();
+  }
+
+  /** Disconnect when the page is frozen. Otherwise the browser would keep the socket open, and the
+   * node would keep the page's ephemeral keys. */
+  #freeze() {
+    this.#tokens.markStale();
+    this.#disconnect("frozen");
+    this.#events.onStatus("offline");
+  }
+
+  /** Begin the next attempt to connect. */
+  #open() {
+    this.#phase = "preparing";
+    this.#connector.start();
+  }
+
+  /** Open a WebSocket to the address that the connector has chosen. */
+  #dial() {
+    const { address } = this.#connector;
+    const { database, url } = this.#settings;
+    // The node ignores the query string; a proxy can use it to route to a replica set.
+    const query = `?database=${encodeURIComponent(database)}`;
+    const Socket = this.#settings.WebSocket ?? WebSocket;
+    /** @type {WebSocket} */
+    const socket = new Socket(address + query);
+    this.#phase = "opening";
+    this.#socket = socket;
+    this.#watchdog = this.#balancer ?? new ResponseWatchdog(url, address, this.#move);
+    this.#balancer?.start();
+    socket.onopen = () => {
+      if (socket !== this.#socket) return;
+      this.#balancer?.opened();
+      this.#connector.opened();
+      this.#login(socket);
+    };
+    // Node.js delivers several messages in one task. Chain them, so that code which awaits a
+    // response runs before the next message is handled.
+    let inbox = Promise.resolve();
+    socket.onmessage = ({ data }) => {
+      inbox = inbox.then(() => safely(() => socket === this.#socket && this.#receive(data)));
+    };
+    const onLost = (/** @type {any} */ event) => {
+      if (socket !== this.#socket) return;
+      if (event?.code !== TRY_AGAIN_LATER) return this.reconnect();
+      this.#connector.refused();
+      this.#balancer?.refused();
+      this.reconnect(0, "busy");
+    };
+    socket.onclose = onLost;
+    socket.onerror = onLost;
+  }
+
+  /** Reconnect to a node that is ready. @param {string} address */
+  #move = (address) => {
+    this.#connector.prefer(address);
+    this.reconnect();
+  };
+
+  /** Connect again soon, because a node is ready at the URL. The watchdog has its own back-off. */
+  #redial() {
+    this.#connector.reachable();
+    this.reconnect();
+  }
+
+  #ping() {
+    // Save the returned log position, from which a reconnect resumes. Otherwise it would become too
+    // old to resume from while only unwatched keys change.
+    this.probe(({ position }) => this.#events.onPosition(position));
+  }
+
+  /** @param {WebSocket} socket */
+  async #login(socket) {
+    this.#phase = "open";
+    this.#idle.restart();
+    try {
+      await this.#sendToken(socket, this.#tokens.given);
+    } catch (/** @type {any} */ error) {
+      if (socket === this.#socket) this.#failLogin(error);
+      return;
+    }
+    if (socket !== this.#socket) return;
+    for (const message of this.#unchecked.splice(0)) {
+      safely(() => socket === this.#socket && this.#handle(message));
+    }
+    if (socket !== this.#socket) return;
+    if (this.#outage) this.#phase = "pausedAtLogin";
+    else await this.#catchUp();
+  }
+
+  /** Send what has waited for the login, and report `online` when the watches have resumed. */
+  async #catchUp() {
+    const socket = this.#socket;
+    this.#phase = "catchingUp";
+    this.#loginFailure = "";
+    await this.#events.onLogin();
+    if (socket !== this.#socket) return;
+    this.#phase = "online";
+    this.#connector.online();
+    this.#balancer?.online();
+    this.#events.onStatus("online");
+  }
+
   /** Log in with the application's token, or else as the anonymous user of the browser.
    * @param {WebSocket | undefined} socket @param {Token} given */
   async #sendToken(socket, given) {
     const { database, user, getToken } = this.#settings;
     await (given ? this.#users.loading : this.#users.refresh());
-    if (socket !== this.socket) throw new Error("the connection was lost meanwhile");
+    if (socket !== this.#socket) throw new Error("the connection was lost meanwhile");
     // Prefer the latest anonymous token: the node reissues it when the database token changes.
     const reissued = given && !getToken && this.login?.token;
     const token = reissued || given || this.#users.readToken();
     this.#tokens.markStale();
-    this.#isLoggingIn = true;
+    const isFirst = this.#phase === "open";
+    if (isFirst) this.#phase = "loggingIn";
+    else this.#isRenewing = true;
     try {
       const params = { database, token, user, session: this.secret, client: "pause" };
       const asking = this.ask("login", params);
-      if (!this.isReady) this.#events.onLoginSent();
+      if (isFirst) this.#events.onLoginSent();
       const response = await asking;
-      if (socket !== this.socket) return;
+      if (socket !== this.#socket) return;
       this.#balancer?.loggedIn(response.node);
-      const ahead = [response.time - performance.now(), response.time - Date.now()];
+      const clock = new NodeClock(response.time);
       if (response.token && !given) {
         const isSaved = await this.#users.keepToken(response.token, token);
-        if (socket !== this.socket) return;
+        if (socket !== this.#socket) return;
         // If another tab has stored a different anonymous user meanwhile, reconnect as that user.
         if (!isSaved) return this.reconnect();
       }
       const login = {
         user: response.user,
         roles: response.roles ?? [],
-        ahead: ahead[1],
+        ahead: clock.wallOffset,
       };
       this.#users.keepLogin(this.#settings, login);
       if (this.user !== undefined && login.user !== this.user) return this.#events.onOtherUser();
@@ -628,37 +489,11 @@ export class ClientConnection {
       this.retryToken = response.retry_token;
       this.#retryTokenAt = Date.now();
       this.#token = (response.roles && (response.token ?? token)) ?? "";
-      this.#ahead = ahead;
+      this.#clock = clock;
       await this.#events.onUser(login.user, login.roles);
     } finally {
-      if (socket === this.socket) this.#isLoggingIn = false;
+      if (socket === this.#socket) this.#isRenewing = false;
     }
-  }
-
-  /** @param {WebSocket} socket */
-  async #login(socket) {
-    this.#resetIdleTimer();
-    try {
-      await this.#sendToken(socket, this.#tokens.given);
-    } catch (/** @type {any} */ error) {
-      if (socket === this.socket) this.#failLogin(error);
-      return;
-    }
-    if (socket === this.socket) this.#handleUnchecked();
-    if (socket === this.socket && this.isPaused) {
-      await new Promise((resolve) => {
-        this.#onResumed = resolve;
-      });
-    }
-    if (socket !== this.socket) return;
-    this.#loginFailure = "";
-    this.isReady = true;
-    await this.#events.onLogin();
-    if (socket !== this.socket) return;
-    this.#failures = 0;
-    this.#hasCaughtUp = true;
-    this.#balancer?.online();
-    this.#events.onStatus("online");
   }
 
   /** Retry a failed login, unless its token is wrong and cannot change. @param {any} error */
@@ -685,6 +520,49 @@ export class ClientConnection {
     }
   }
 
+  /** Log in with a new token, and repeat that after a failure. The old token's expiry ends the
+   * connection, and so the attempts.
+   * @param {number} expires when the old token expires, as `Date.now()` counts
+   * @param {number} [retries] how often this renewal was repeated already */
+  async #renew(expires, retries = 0) {
+    const socket = this.#socket;
+    try {
+      const token = await this.#tokens.fetch();
+      // Many providers return their cached token until shortly before it expires.
+      if (token !== this.#tokens.given) return await this.#sendToken(socket, token);
+    } catch {
+      // The old token is still valid. If it expires, the reconnect reports the error.
+    } finally {
+      this.#events.onRenewal();
+    }
+    if (socket !== this.#socket) return;
+    this.#tokens.retryRenewal(() => this.#renew(expires, retries + 1), expires, retries);
+  }
+
+  /** Wait until the node has its engine again, or another node is ready.
+   * @param {number} spread the time over which clients spread their checks, in milliseconds */
+  #beginOutage(spread) {
+    const { url } = this.#settings;
+    // A new socket waits only after each URL was tried, and before it has requested its watches.
+    const mayWait = this.isReady ? this.#phase !== "catchingUp" : this.#connector.hasTriedAll;
+    if (!mayWait) return this.reconnect(0, "unavailable");
+    if (this.#phase === "online") this.#phase = "paused";
+    const others = url.filter((address) => address !== this.#connector.address);
+    this.#outage ??= new OutageWatchdog(others.length ? others : url, this.#move);
+    this.#outage.spreadOver(spread);
+    this.#events.onStatus("offline", "unavailable");
+  }
+
+  #endOutage() {
+    this.#outage?.stop();
+    this.#outage = undefined;
+    if (this.#phase === "pausedAtLogin") return void this.#catchUp();
+    if (this.#phase !== "paused") return;
+    this.#phase = "online";
+    this.#events.onResume();
+    this.#events.onStatus("online");
+  }
+
   /** @param {string} text */
   #receive(text) {
     let message;
@@ -695,26 +573,19 @@ export class ClientConnection {
       return this.reconnect();
     }
     this.#watchdog?.received(message.id != null);
-    this.#resetIdleTimer();
-    if (this.#unchecked) this.#unchecked.push(message);
+    this.#idle.restart();
+    if (this.#phase === "checkingUser") this.#unchecked.push(message);
     else this.#handle(message);
-  }
-
-  /** Handle the messages that have waited for the check of the login's user. */
-  #handleUnchecked() {
-    const { socket } = this;
-    const messages = this.#unchecked ?? [];
-    this.#unchecked = undefined;
-    for (const message of messages) safely(() => socket === this.socket && this.#handle(message));
   }
 
   /** @param {any} message */
   #handle(message) {
     const { id, method, params, result, error } = message;
     const asked = this.#asked.get(id);
-    if (asked?.method === "login" && !this.isReady) this.#unchecked = [];
+    const isLogin = asked?.method === "login";
+    const isRenewal = isLogin && this.#phase !== "loggingIn";
+    if (isLogin && !isRenewal) this.#phase = "checkingUser";
     // A refused renewal has its own retries, which keep the connection.
-    const isRenewal = this.isReady && asked?.method === "login";
     const mayRetry = error?.data.retry && !isRenewal;
     if (mayRetry && error.data.kind === "rate_limited") {
       return this.#events.onNotDone(id, error.data.retry_after_ms);
@@ -753,26 +624,28 @@ export class ClientConnection {
     }
   }
 
-  /** @param {number} [code] With close code 1000, the node removes the ephemeral keys at once. */
-  #disconnect(code) {
+  #abortChunks() {
+    for (const chunk of this.#chunks) chunk.abort();
+  }
+
+  /** Drop the socket, or the attempt to open one.
+   * @param {"waiting" | "frozen" | "ended"} phase the next phase */
+  #disconnect(phase) {
+    const socket = this.#socket;
+    this.#phase = phase;
+    this.#socket = undefined;
+    this.#connector.stop();
+    this.#idle.stop();
     this.#watchdog?.stop();
     this.#outage?.stop();
     this.#outage = undefined;
-    this.#hasCaughtUp = false;
     this.#tokens.cancel();
-    clearTimeout(this.#slowOpen);
-    clearTimeout(this.#silence);
-    clearTimeout(this.#retry);
-    const { socket } = this;
-    this.socket = undefined;
-    this.#retry = undefined;
-    this.isReady = false;
     this.#token = undefined;
-    this.#isLoggingIn = false;
-    this.#unchecked = undefined;
-    this.#preparing = undefined;
+    this.#isRenewing = false;
+    this.#unchecked = [];
     this.#asked.clear();
     this.#events.onDisconnect();
-    socket?.close(code);
+    // With the close code 1000, the node removes the ephemeral keys at once.
+    socket?.close(phase === "waiting" ? undefined : 1000);
   }
 }

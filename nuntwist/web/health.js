@@ -1,7 +1,14 @@
-// Health checks over HTTP, which tell a lost node from a busy node or a slow network.
+// The watchdogs of a WebSocket. Their health checks over HTTP tell a lost node from a busy node or a
+// slow network.
+//
 // The Python client has the same logic, in nuntwist/client/health.py, without the quiet periods
 // that only a crowd of pages needs.
 
+/** After this time without a message from the node, the client sends a liveness probe. Since
+ * version 2.1, a healthy node prevents that with an empty `changes` message every 25 s. */
+export const SILENCE_MS = 35_000;
+/** The timeout of a liveness probe. */
+const PROBE_MS = 10_000;
 /** The timeout of a watchdog's health check. */
 const HEALTH_MS = 35_000;
 /** The time between two ticks of a watchdog. */
@@ -70,6 +77,43 @@ export const fetchHead = async (address, path, timeout, signal, credentials = "o
     signal?.removeEventListener("abort", abort);
   }
 };
+
+/** Finds out that a silent WebSocket is dead, also if no request waits for a response. */
+export class IdleWatchdog {
+  /** Whether a liveness probe waits for any message. */
+  isProbing = false;
+
+  #ping;
+  #onDead;
+  /** @type {any} */
+  #timer;
+
+  /** @param {() => void} ping Sends a request to which the node responds at once.
+   * @param {() => void} onDead Called if no message follows that request in time. */
+  constructor(ping, onDead) {
+    this.#ping = ping;
+    this.#onDead = onDead;
+  }
+
+  /** Wait for the next silence, because the WebSocket has opened or a message has arrived. */
+  restart() {
+    this.stop();
+    this.#timer = setTimeout(() => this.probe(), SILENCE_MS);
+  }
+
+  /** Send a liveness probe now. */
+  probe() {
+    this.stop();
+    this.isProbing = true;
+    this.#timer = setTimeout(this.#onDead, PROBE_MS);
+    this.#ping();
+  }
+
+  stop() {
+    this.isProbing = false;
+    clearTimeout(this.#timer);
+  }
+}
 
 /** Finds another URL when the requests on one WebSocket get no response.
  *

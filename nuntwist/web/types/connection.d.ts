@@ -1,6 +1,7 @@
 import { NuntwistError } from "./errors.js";
 import type { Problem, Settings, Status } from "./nuntwist.js";
 import type { Login, Users } from "./users.js";
+export type Phase = "waiting" | "preparing" | "opening" | "open" | "loggingIn" | "checkingUser" | "pausedAtLogin" | "catchingUp" | "online" | "paused" | "frozen" | "ended";
 export type ConnectionEvents = {
     /**
      * A new socket has sent its login, which watches may follow.
@@ -82,10 +83,6 @@ export declare class ClientConnection {
     /** The retry token for a write that is first sent now: that of the login, with the log index of
      * the latest position. @type {string | undefined} */
     retryToken: string | undefined;
-    /** @type {WebSocket | undefined} */
-    socket: WebSocket | undefined;
-    /** Whether the login on this socket has succeeded. */
-    isReady: boolean;
     /** The error that ended the connection for good. @type {NuntwistError | undefined} */
     ended: NuntwistError | undefined;
     /** @param {Settings & {url: string[]}} settings @param {Users} users
@@ -98,6 +95,8 @@ export declare class ClientConnection {
      * undefined while the user is unknown. A token without a user is its own identity, because such
      * tokens can have different permissions. */
     get owner(): string | string[] | undefined;
+    /** Whether the session has logged in on this socket, and may use it. */
+    get isReady(): boolean;
     /** Whether a request that is sent now is certain to run as `user`. */
     get canRead(): boolean;
     /** Whether a new socket waits for a login that is likely to succeed. */
@@ -110,9 +109,7 @@ export declare class ClientConnection {
     assume({ user, ahead }: Login): void;
     /** Generate 32 random hexadecimal digits. */
     random(): string;
-    /** Estimate the node's time, in milliseconds. While online, use `performance.now()`, which
-     * ignores changes of the system clock. While offline, use `Date.now()`, because
-     * `performance.now()` stops while the device sleeps. */
+    /** Estimate the node's time, in milliseconds. */
     now(): number;
     /** Listen to an event of the browser until the connection ends.
      * @param {string} type @param {(event: Event) => void} call */

@@ -1,3 +1,6 @@
+/** After this time without a message from the node, the client sends a liveness probe. Since
+ * version 2.1, a healthy node prevents that with an empty `changes` message every 25 s. */
+export declare const SILENCE_MS = 35000;
 /** If a WebSocket has not opened after this time, health checks begin. */
 export declare const SLOW_OPEN_MS = 3000;
 /** Send a HEAD request to a node. Returns the response, or the status 503 if there is none. A proxy
@@ -10,6 +13,20 @@ export declare const fetchHead: (address: string, path: string, timeout: number,
     status: number;
     headers?: Headers;
 }>;
+/** Finds out that a silent WebSocket is dead, also if no request waits for a response. */
+export declare class IdleWatchdog {
+    #private;
+    /** Whether a liveness probe waits for any message. */
+    isProbing: boolean;
+    /** @param {() => void} ping Sends a request to which the node responds at once.
+     * @param {() => void} onDead Called if no message follows that request in time. */
+    constructor(ping: () => void, onDead: () => void);
+    /** Wait for the next silence, because the WebSocket has opened or a message has arrived. */
+    restart(): void;
+    /** Send a liveness probe now. */
+    probe(): void;
+    stop(): void;
+}
 /** Finds another URL when the requests on one WebSocket get no response.
  *
  * Silence alone proves nothing, because the node may be busy or an upload may be slow. So the
