@@ -12,6 +12,7 @@ and ``maps.js`` finds keys by pattern. ``users.js`` remembers the last user, and
 ``write_kinds.js`` describes the kinds of write, and ``values.js`` checks and copies arguments.
 ``connector.js`` chooses the URL and the time of each attempt to connect, ``health.js`` detects a
 lost node, and ``node_clock.js`` estimates the node's time.
+``wire.ts`` declares the messages that the client and the node exchange.
 ``uploads.js`` sends files, and ``host.js`` checks the runtime.
 ``tokens.js`` calls the application's ``getToken``, and ``events.js`` its listeners.
 ``storage.js`` has the outbox's access to IndexedDB and ``localStorage``.

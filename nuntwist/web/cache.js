@@ -12,7 +12,8 @@
 /** @import { Outbox } from "./outbox.js" */
 /** @import { Pending } from "./pending.js" */
 /** @import { Subscription, SubscriptionState } from "./state.js" */
-/** @typedef {{value: any, version?: string}} Entry */
+/** @import { KeyChange } from "./wire.js" */
+/** @typedef {Pick<KeyChange, "value" | "version">} Entry */
 /** The hash of a row, and its approximate size in bytes. For several rows, the sums of these.
  * @typedef {{hash: number, size: number}} Digest */
 /** @typedef {Entry & Digest & {key: string, isRounded: boolean}} Row */
@@ -405,7 +406,7 @@ export class Cache {
     const others = copy.subscription.query ? [] : known.keysOf(copy.subscription.pattern);
     return [...new Set([...copy.entries.keys(), ...others])]
       .filter((key) => key !== DETAILS && known.get(key) !== copy.entries.get(key) && isWanted(key))
-      .map((key) => copy.entries.get(key) ?? { key, removed: true });
+      .map((key) => /** @type {KeyChange} */ (copy.entries.get(key) ?? { key, removed: true }));
   }
 
   /** Update the copy of a watch with the page's current entries.

@@ -46,6 +46,11 @@ import { decode, encode, publicName, random } from "./values.js";
 
 /** @import { Problem, Settings, Status, Token } from "./nuntwist.js" */
 /** @import { Login, Users } from "./users.js" */
+/** @import { Changes, ErrorData, LoginParams, LoginResult, NodeEvent } from "./wire.js" */
+/** @import { Published, SocketMethods, WatchResult, WireMessage, WireResponse } from "./wire.js" */
+/** A request of `ask`.
+ * @typedef {{method: string, onResult?: (result: any) => void, resolve: (result: any) => void,
+ *   reject: (error: NuntwistError) => void}} Asked */
 /** @typedef {"waiting" | "preparing" | "opening" | "open" | "loggingIn" | "checkingUser" |
  *   "pausedAtLogin" | "catchingUp" | "online" | "paused" | "frozen" | "ended"} Phase */
 /** The callbacks of a connection.
@@ -59,11 +64,12 @@ import { decode, encode, publicName, random } from "./values.js";
  * @property {(error: NuntwistError) => void} onRefusal A login was refused, and will be retried.
  * @property {() => void} onRenewal A token refresh has finished, so writes may be sent again.
  * @property {() => void} onResume An outage has ended, and the socket has survived it.
- * @property {(message: any) => void} onMessage A message has arrived that is not a response to
- *   `ask`.
- * @property {(id: number, pause?: number) => void} onNotDone The node has not run a request, and
- *   asks for a retry: on this socket after `pause` milliseconds, or else on a new one or after
- *   the outage.
+ * @property {(changes: Changes) => void} onChanges
+ * @property {(message: Published) => void} onPublished
+ * @property {(response: WireResponse) => void} onResponse A response that is not for `ask`.
+ * @property {(id: WireResponse["id"], pause?: number) => void} onNotDone The node has not run a
+ *   request, and asks for a retry: on this socket after `pause` milliseconds, or else on a new one
+ *   or after the outage.
  * @property {(position: string) => void} onPosition A liveness probe returned the log position.
  * @property {() => void} onLosing The socket is about to be dropped for a reconnect.
  * @property {() => void} onDisconnect The socket is gone.
@@ -87,7 +93,8 @@ export class ClientConnection {
    * is undefined while unknown, and null for a token without a user.
    * @type {string | null | undefined} */
   user;
-  /** The response to the last login that has confirmed `user`. @type {any} */
+  /** The response to the last login that has confirmed `user`.
+   * @type {LoginResult | undefined} */
   login;
   /** The retry token for a write that is first sent now: that of the login, with the log index of
    * the latest position. @type {string | undefined} */
@@ -107,7 +114,7 @@ export class ClientConnection {
   #socket;
   /** Whether a renewal is in flight. Requests wait for it, because it may return another user. */
   #isRenewing = false;
-  /** The messages that have arrived in the phase `checkingUser`. @type {any[]} */
+  /** The messages that have arrived in the phase `checkingUser`. @type {WireMessage[]} */
   #unchecked = [];
   /** The token of the login on this socket: undefined before the login, and empty unless it is a
    * visitor's. Any other token is a secret that a route does not need.
@@ -133,7 +140,7 @@ export class ClientConnection {
   #outage;
   /** The chunks of uploads that are in flight. @type {Set<AbortController>} */
   #chunks = new Set();
-  /** The requests of `ask`, by id. @type {Map<string, any>} */
+  /** The requests of `ask`, by id. @type {Map<WireResponse["id"], Asked>} */
   #asked = new Map();
   #lastId = 0;
 
@@ -222,14 +229,14 @@ export class ClientConnection {
 
   /** Send a message. It throws `too_large` if the message exceeds the node's size limit, because
    * the node would close the connection.
-   * @param {object} message */
+   * @param {{id: WireResponse["id"], method: string, params: object}} message */
   send(message) {
     const text = encode({ jsonrpc: "2.0", ...message });
-    const limit = this.login?.message_limit;
+    const limit = this.login?.message_limit ?? Infinity;
     if (text.length * 3 > limit && new TextEncoder().encode(text).length > limit) {
       throw failure("too_large", `the limit is ${limit} bytes`);
     }
-    if ("id" in message) this.#watchdog?.sent();
+    this.#watchdog?.sent();
     // A closing socket would drop the message too, but log an error. Its `close` event follows.
     if (this.#socket && this.#socket.readyState >= this.#socket.CLOSING) return;
     this.#socket?.send(text);
@@ -237,9 +244,11 @@ export class ClientConnection {
 
   /** Send a request on the current socket only. If the socket is lost, the promise never
    * settles.
-   * @param {string} method @param {object} params
-   * @param {(result: any) => void} [onResult] It is called before any later message is handled.
-   * @returns {Promise<any>} */
+   * @template {keyof SocketMethods} Method
+   * @param {Method} method @param {SocketMethods[Method]["params"]} params
+   * @param {(result: SocketMethods[Method]["result"]) => void} [onResult] It is called before any
+   *   later message is handled.
+   * @returns {Promise<SocketMethods[Method]["result"]>} */
   ask(method, params, onResult) {
     return new Promise((resolve, reject) => {
       const id = `${method} ${++this.#lastId}`;
@@ -250,7 +259,7 @@ export class ClientConnection {
 
   /** Send an empty watch as a health check. A node whose data may be stale refuses it, which causes
    * a reconnect unless the session is paused.
-   * @param {(result: {position: string}) => void} [onResult] @returns {Promise<unknown>} */
+   * @param {(result: WatchResult) => void} [onResult] @returns {Promise<unknown>} */
   probe(onResult) {
     return this.ask("watch", { patterns: [] }, onResult).catch(() => {
       if (!this.isPaused) this.reconnect();
@@ -463,6 +472,7 @@ export class ClientConnection {
     if (isFirst) this.#phase = "loggingIn";
     else this.#isRenewing = true;
     try {
+      /** @type {LoginParams} */
       const params = { database, token, user, session: this.secret, client: "pause" };
       const asking = this.ask("login", params);
       if (isFirst) this.#events.onLoginSent();
@@ -504,17 +514,19 @@ export class ClientConnection {
     }
     this.#loginFailure = error?.message;
     if (!(error instanceof NuntwistError)) return this.reconnect(0, "no_token");
+    /** @type {ErrorData} */
+    const { reason, retry_after_ms = 0 } = error.data;
     const problem = error.kind === "rate_limited" ? error.kind : "login_refused";
     const isMissing = error.kind === "not_found";
     // A known user means that a login to this database has succeeded before. So its name is right,
     // and it is probably being restored: retry without reporting a refusal.
     if (isMissing && this.user !== undefined) return this.reconnect(MISSING_MS, problem);
-    if (isMissing || (!getToken && error.data.reason === "no_rules")) {
+    if (isMissing || (!getToken && reason === "no_rules")) {
       this.reconnect(MISSING_MS, problem, "refused");
       if (!this.ended) this.#events.onRefusal(error);
     } else if (getToken || isTemporary(error)) {
       // The operator may raise the limit long before the time that the node has named.
-      this.reconnect(Math.min(error.data.retry_after_ms ?? 0, LAST_RETRY_MS), problem);
+      this.reconnect(Math.min(retry_after_ms, LAST_RETRY_MS), problem);
     } else {
       this.end("refused", error);
     }
@@ -565,6 +577,7 @@ export class ClientConnection {
 
   /** @param {string} text */
   #receive(text) {
+    /** @type {WireMessage} */
     let message;
     try {
       message = decode(text);
@@ -578,50 +591,75 @@ export class ClientConnection {
     else this.#handle(message);
   }
 
-  /** @param {any} message */
+  /** @param {WireMessage} message */
   #handle(message) {
-    const { id, method, params, result, error } = message;
+    switch (message.method) {
+      case undefined:
+        return this.#handleResponse(message);
+      case "changes":
+        this.#renewRetryToken(message.params.position);
+        return this.#events.onChanges(message.params);
+      case "message":
+        this.#probeForPosition();
+        return this.#events.onPublished(message.params);
+      case "ended":
+        // The node has no primary, the rights have changed, or the token has expired.
+        return this.reconnect(
+          0,
+          message.params.reason === "no primary" ? "unavailable" : undefined,
+        );
+      case "event":
+        return this.#handleEvent(message.params);
+    }
+  }
+
+  /** @param {NodeEvent} params */
+  #handleEvent({ event, text = "0" }) {
+    const duration = Number(text) * 1000;
+    if (event === "paused") this.#beginOutage(duration);
+    if (event === "resumed") this.#endOutage();
+    if (event === "token-expiring" && this.#settings.getToken) this.#renew(Date.now() + duration);
+  }
+
+  /** @param {WireResponse} response */
+  #handleResponse(response) {
+    const { id, result, error } = response;
     const asked = this.#asked.get(id);
     const isLogin = asked?.method === "login";
     const isRenewal = isLogin && this.#phase !== "loggingIn";
     if (isLogin && !isRenewal) this.#phase = "checkingUser";
     // A refused renewal has its own retries, which keep the connection.
-    const mayRetry = error?.data.retry && !isRenewal;
-    if (mayRetry && error.data.kind === "rate_limited") {
-      return this.#events.onNotDone(id, error.data.retry_after_ms);
+    if (error?.data.retry && !isRenewal) {
+      const { kind, retry_after_ms } = error.data;
+      if (kind === "rate_limited") return this.#events.onNotDone(id, retry_after_ms);
+      if (kind === "unavailable") this.#events.onNotDone(id);
+      if (!this.isPaused) return this.reconnect(0, "unavailable");
     }
-    if (mayRetry && error.data.kind === "unavailable") this.#events.onNotDone(id);
-    const isUnavailable = (mayRetry && !this.isPaused) || params?.reason === "no primary";
-    if (isUnavailable) return this.reconnect(0, "unavailable");
-    // The rights have changed, or the token has expired.
-    if (method === "ended") return this.reconnect();
-    if (params?.event === "paused") return this.#beginOutage(params.text * 1000);
-    if (params?.event === "resumed") return this.#endOutage();
-    if (params?.event === "token-expiring" && this.#settings.getToken) {
-      return void this.#renew(Date.now() + (params.text ?? 0) * 1000);
-    }
-    this.#renewRetryToken(message);
-    if (!this.#asked.delete(id)) return this.#events.onMessage(message);
+    if (!asked) return this.#events.onResponse(response);
+    this.#asked.delete(id);
     if (error) return asked.reject(new NuntwistError(error));
+    if (asked.method === "watch")
+      this.#renewRetryToken(/** @type {WatchResult} */ (result).position);
     asked.resolve(result);
     asked.onResult?.(result);
   }
 
-  /** Advance the retry token to the log position of a message. A later write cannot have run before
-   * that position, so its retry is safe even if the node has forgotten the sessions of that time.
-   * @param {any} message */
-  #renewRetryToken({ id, method, params, result }) {
-    if (!this.retryToken || !this.isReady) return;
-    const position = (this.#asked.has(id) ? result : params)?.position;
+  /** Advance the retry token to a log position. A later write cannot have run before that position,
+   * so its retry is safe even if the node has forgotten the sessions of that time.
+   * @param {string} [position] */
+  #renewRetryToken(position) {
     const index = position?.split("-")[1];
-    if (index) {
-      this.retryToken = this.retryToken.replace(/^\d+/, index);
-      this.#retryTokenAt = Date.now();
-    } else if (method === "message" && Date.now() > this.#retryTokenAt + SILENCE_MS) {
-      // Published messages have no position, and keep the idle timer from sending a probe.
-      this.#retryTokenAt = Date.now();
-      this.probe();
-    }
+    if (!index || !this.retryToken || !this.isReady) return;
+    this.retryToken = this.retryToken.replace(/^\d+/, index);
+    this.#retryTokenAt = Date.now();
+  }
+
+  /** Send a probe if the retry token is old. Published messages have no position, and keep the idle
+   * watchdog from sending a probe. */
+  #probeForPosition() {
+    if (!this.retryToken || !this.isReady || Date.now() <= this.#retryTokenAt + SILENCE_MS) return;
+    this.#retryTokenAt = Date.now();
+    this.probe();
   }
 
   #abortChunks() {

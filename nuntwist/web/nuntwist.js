@@ -513,8 +513,8 @@ export class Database {
    * @returns {Promise<any>} */
   async request(method, params = {}, options) {
     const { signal } = checked({ method, params }, options);
-    const call = { method, params: copyOf(params), isUnnumbered: !concernOf({ method, params }) };
-    return this.#session.requests.call(call, signal);
+    const call = { method, params: copyOf(params) };
+    return this.#session.requests.call({ ...call, isUnnumbered: !concernOf(call) }, signal);
   }
 
   /** Change a value with compare-and-set: `change` is called again after a concurrent write. It
@@ -647,7 +647,8 @@ export class Database {
     return this.#submit({ method, params, mayThrottle: true, isThrottled: !!throttle }, signal);
   }
 
-  /** @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
+  /** @param {Call} call @param {AbortSignal} [signal]
+   * @returns {Promise<import("./wire.js").AnyResult>} */
   #submit(call, signal) {
     const session = this.#session;
     return session.submit(call, signal).catch((error) => {

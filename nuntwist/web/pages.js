@@ -10,7 +10,7 @@ import { failure, isAboutRights, safely } from "./errors.js";
 
 /** @import { NuntwistError } from "./errors.js" */
 /** @import { OnCallError, PagedList, PagingStatus } from "./nuntwist.js" */
-/** @import { CallResult } from "./state.js" */
+/** @import { CallResult, ErrorData } from "./wire.js" */
 /** @import { Watches } from "./watches.js" */
 /** `until` is undefined before the first result, and empty at the end of the list. `rows` has the
  * items by id, and `received` numbers the results in their order of arrival. A page is `queued`
@@ -273,7 +273,8 @@ export class Pages {
   /** @param {LoadedPage} page @param {NuntwistError} error @param {boolean} isSubscribed */
   #fail(page, error, isSubscribed) {
     if (!this.#pages.includes(page)) return;
-    const { reason, retry_after_ms: wait } = error.data;
+    /** @type {ErrorData} */
+    const { reason, retry_after_ms: wait = 0 } = error.data;
     if (reason === "unknown_cursor" && this.#hasValidCursor) return this.restart();
     if (!isSubscribed && wait > 0) {
       this.#queue(page, page.turn);

@@ -9,7 +9,8 @@ import { writeKindOf } from "./write_kinds.js";
 
 /** @import { Operation, Options } from "./nuntwist.js" */
 /** @import { Requests } from "./requests.js" */
-/** @import { NodeFields, SubscriptionState } from "./state.js" */
+/** @import { SubscriptionState } from "./state.js" */
+/** @import { AnyResult, ErrorData, KeyChange, NodeFields } from "./wire.js" */
 /** An operation with the time of its call. `time` is on the node's clock, and defaults to now.
  * `stamp` is on the device's clock, and determines the order in which writes are sent.
  * @typedef {Operation & {time?: number, stamp?: number}} Timed */
@@ -187,8 +188,8 @@ export class Pending {
   }
 
   /** Stop applying a write optimistically, because it is now in the node's state or has failed.
-   * @param {Operation[]} write @param {any} [result] the node's result; undefined after a failure
-   */
+   * @param {Operation[]} write
+   * @param {Partial<AnyResult>} [result] the node's result; undefined after a failure */
   drop(write, result) {
     if (!this.#writes.delete(write)) return;
     this.#unstorable.delete(write);
@@ -418,6 +419,7 @@ export class Updates {
       );
     // With an earlier write pending, the cached version is stale; a read is ordered after it.
     const cached = this.#pending.isFirst(guess) && this.#state.known.get(key);
+    /** @type {Pick<KeyChange, "value" | "version">} */
     let known = cached && !rounded.has(cached) ? cached : await call("get");
     for (;;) {
       const { value, version } = known;
@@ -445,7 +447,9 @@ export class Updates {
         return next;
       } catch (/** @type {any} */ error) {
         if (error.kind !== "conflict") throw error;
-        known = error.data.version ? error.data : await call("get");
+        /** @type {ErrorData} */
+        const present = error.data;
+        known = present.version ? present : await call("get");
       }
     }
   }

@@ -8,6 +8,7 @@ import { writeKindOf } from "./write_kinds.js";
 
 /** @import { ClientConnection } from "./connection.js" */
 /** @import { Call, PendingRequest, Requests } from "./requests.js" */
+/** @import { AnyResult, WriteParams } from "./wire.js" */
 
 /** A renewal of an ephemeral key that failed is repeated after this time. */
 const RENEW_MS = 1000;
@@ -73,10 +74,11 @@ export class EphemeralKeys {
   }
 
   /** Record what a request has done to the ephemeral keys.
-   * @param {PendingRequest} request @param {any} result */
+   * @param {PendingRequest} request @param {AnyResult} result */
   record(request, result) {
-    if (request.method === "remove" && request.params.pattern) {
-      const own = [...this.owned.keys()].filter((key) => matches(request.params.pattern, key));
+    const { pattern } = request.params;
+    if (request.method === "remove" && pattern) {
+      const own = [...this.owned.keys()].filter((key) => matches(pattern, key));
       this.dropClaims();
       return own.forEach((key) => result.more || this.owned.delete(key));
     }
@@ -86,7 +88,7 @@ export class EphemeralKeys {
       const own = this.owned.get(key);
       // The sum is null for a client that may not read the key.
       let next = op === "increment" ? (sums.shift() ?? undefined) : value;
-      if (op === "get" && own && own.value === undefined && !rounded.has(result)) {
+      if (request.method === "get" && own && own.value === undefined && !rounded.has(result)) {
         own.value = cloneOf(result.value);
       }
       if (!writeKindOf({ op })?.argument || !(own || ephemeral)) continue;
@@ -131,6 +133,7 @@ export class EphemeralKeys {
         if (value !== undefined) value = merged(value, sent.value);
         ttl_ms = sent.ttl_ms ?? ttl_ms;
       }
+      /** @type {WriteParams} */
       const params = { key, value, ttl_ms, ephemeral: true, renew: true };
       this.#connection.ask("set", params).catch((error) => {
         if (isTemporary(error)) {

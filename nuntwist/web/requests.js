@@ -27,10 +27,11 @@ import { WRITE_KINDS } from "./write_kinds.js";
 
 /** @import { ClientConnection } from "./connection.js" */
 /** @import { Outbox } from "./outbox.js" */
+/** @import { AnyParams, AnyResult, Numbering, WireResponse, WriteParams } from "./wire.js" */
 /** What the application has requested, and the options for sending it.
  * @typedef {object} Call
  * @property {string} method
- * @property {any} params A private copy, which the application cannot change.
+ * @property {AnyParams} params A private copy, which the application cannot change.
  * @property {string} [prefix] For `add`: the key is generated from this prefix and the time.
  * @property {number} [time] When the write was made, on the node's clock.
  * @property {number} [stamp] When the call was made, on the device's clock, which all tabs share.
@@ -72,9 +73,9 @@ export const checkRoom = (count) => {
 };
 
 /** The operations of a call; only a transaction has more than one.
- * @param {Call} call @returns {any[]} */
+ * @param {Call} call @returns {AnyParams[]} */
 export const operationsOf = ({ method, params }) =>
-  params.operations ?? [{ ...params, op: method }];
+  params.operations ?? [{ ...params, op: /** @type {WriteParams["op"]} */ (method) }];
 
 /** Compare calls or operations by the time at which the application made them.
  * @param {{stamp?: number}} left @param {{stamp?: number}} right */
@@ -82,8 +83,8 @@ export const byStamp = (left, right) => (left.stamp ?? 0) - (right.stamp ?? 0);
 
 /** Return "write" or "read" if a call is a classic command that sets that concern.
  * @param {Call} call */
-export const concernOf = ({ method, params }) =>
-  method === "command" ? /^ *(write|read)-concern +[a-z]/.exec(params.text)?.[1] : undefined;
+export const concernOf = ({ method, params: { text = "" } }) =>
+  method === "command" ? /^ *(write|read)-concern +[a-z]/.exec(text)?.[1] : undefined;
 
 /** Whether a call changes no data, so that it can simply be retried. @param {Call} call */
 const isRead = (call) =>
@@ -94,7 +95,7 @@ const isRead = (call) =>
 const needsNumber = (call) => !isRead(call) && !call.isUnnumbered;
 
 /** Whether an operation depends on the version or the existence of its key.
- * @param {{if_version?: string, if_exists?: boolean}} operation */
+ * @param {WriteParams} operation */
 export const hasCondition = ({ if_version, if_exists }) => (if_version ?? if_exists) !== undefined;
 
 /** Whether a call is an unconditional write of an ephemeral key. Such a write is idempotent, so it
@@ -105,7 +106,7 @@ const isPresenceWrite = ({ method, params }) =>
 
 /** The requests of a session. Each is retried on every new socket until it has a response. */
 export class Requests {
-  /** The pending requests, in order, by id. @type {Map<number, PendingRequest>} */
+  /** The pending requests, in order, by id. @type {Map<WireResponse["id"], PendingRequest>} */
   waiting = new Map();
 
   #connection;
@@ -149,7 +150,7 @@ export class Requests {
   }
 
   /** Send a request, with retries. Its promise settles after `confirm` and `settle`.
-   * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
+   * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<AnyResult>} */
   call(call, signal) {
     return new Promise((resolve, reject) => {
       if (signal?.aborted) throw abortReason(signal);
@@ -196,7 +197,7 @@ export class Requests {
   }
 
   /** Insert writes that were taken over from closed tabs into the queue, by timestamp.
-   * @param {StoredCall[]} calls @returns {Promise<any>[]} their results */
+   * @param {StoredCall[]} calls @returns {Promise<AnyResult>[]} their results */
   adopt(calls) {
     const queue = [...this.waiting.values()];
     const results = calls.map(
@@ -230,7 +231,7 @@ export class Requests {
   }
 
   /** Handle a response; returns its request, unless that was abandoned or is queued again.
-   * @param {{id: number, result?: any, error?: any}} response
+   * @param {WireResponse} response
    * @param {number} watchCount how many `watch` requests were sent so far */
   receive({ id, result, error }, watchCount) {
     const request = this.waiting.get(id);
@@ -247,7 +248,8 @@ export class Requests {
     if (request.once) this.#maxInFlight = Math.min(MAX_IN_FLIGHT, this.#maxInFlight + 1);
     // A node that is unavailable refuses a retry without checking whether the first attempt ran, so
     // the outcome is unknown.
-    if (request.state === "resent" && kind === "unavailable") error.data.kind = "outcome_unknown";
+    if (request.state === "resent" && error?.data.kind === "unavailable")
+      error.data.kind = "outcome_unknown";
     const settle = () => {
       if (!error) return request.resolve(result);
       // Delete the stored copy of a failed write only now. If the page closes before this, a later
@@ -260,7 +262,7 @@ export class Requests {
   }
 
   /** Record that the node has not run the attempt in flight, and that the request is retried.
-   * @param {number} id
+   * @param {WireResponse["id"]} id
    * @param {number} [pause] After a rate limit: for how many milliseconds no write is sent. Without
    *   it, `lost` or `receive` queues the request again. */
   notDone(id, pause) {
@@ -504,14 +506,15 @@ export class Requests {
 
   /** Build the extra request parameters, such as the sequence number, that let the node run a write
    * exactly once and in order.
-   * @param {PendingRequest} request @param {number} once @param {number} answered */
+   * @param {PendingRequest} request @param {number} once @param {number} answered
+   * @returns {Numbering} */
   #numberingOf({ sent, retryToken, session, isBacklog, isThrottled }, once, answered) {
     // Only clients that are subject to access rules have rate limits, and so need `backlog`.
     const mayWait = isBacklog || isThrottled;
-    const backlog = (mayWait && this.#connection.login.rights === "rules") || undefined;
+    const backlog = (mayWait && this.#connection.login?.rights === "rules") || undefined;
     const age = sent ? Math.round(Date.now() - sent) : 0;
     const isLate = age > REPEAT_MS;
-    const retry_token = sent && retryToken;
+    const retry_token = sent ? retryToken : undefined;
     const age_ms = isLate ? age : undefined;
     return { once, answered, again: !!sent, retry_token, age_ms, session, backlog };
   }

@@ -15,6 +15,7 @@ import { WRITE_KINDS, writeKindOf } from "./write_kinds.js";
 /** @import { Call, StoredCall } from "./requests.js" */
 /** @import { Login, Users } from "./users.js" */
 /** @import { Watches } from "./watches.js" */
+/** @import { AnyResult, Changes, KeyChange, WireResponse } from "./wire.js" */
 /** The parts that belong to the `Database` object, and outlive each of its sessions.
  * @typedef {object} SharedParts
  * @property {Settings & {url: string[]}} settings
@@ -31,7 +32,7 @@ import { WRITE_KINDS, writeKindOf } from "./write_kinds.js";
  * @property {(status: Status, problem?: Problem) => void} onStatus
  * @property {(call: Call) => void} onCall A call is about to be queued.
  * @property {() => void} onPending A pending write was added, changed or removed.
- * @property {(changes: any[]) => void} onChanges The node has sent changes.
+ * @property {(changes: KeyChange[]) => void} onChanges The node has sent changes.
  * @property {(error: NuntwistError, call: Call) => void} onError An adopted write has failed.
  * @property {(reason: any) => void} onStorageFailure New writes may not survive the page. */
 
@@ -50,7 +51,7 @@ export class Session {
   #concerns;
   #events;
   /** The pending operation and the response of each throttled write, by its parameters.
-   * @type {WeakMap<object, {operation: Operation, response: Promise<any>}>} */
+   * @type {WeakMap<object, {operation: Operation, response: Promise<AnyResult>}>} */
   #throttled = new WeakMap();
   /** Fulfilled when a login has returned the time of the node, from which `add` generates its keys.
    * @type {Promise<void>} */
@@ -159,7 +160,7 @@ export class Session {
   }
 
   /** Send a write, and apply it optimistically until it has a response.
-   * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
+   * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<AnyResult>} */
   async submit(call, signal) {
     if (signal?.aborted) throw abortReason(signal);
     const { pending, updates, requests, presence, connection } = this;
@@ -241,7 +242,9 @@ export class Session {
         this.requests.send();
         this.state.requestWaiting();
       },
-      onMessage: (message) => this.#receive(message),
+      onChanges: (changes) => this.#receiveChanges(changes),
+      onPublished: (message) => this.#watches.hear(message),
+      onResponse: (response) => this.#receiveResponse(response),
       onNotDone: (id, pause) => this.requests.notDone(id, pause),
       onPosition: (position) => this.state.changed({ position, changes: [] }),
       onLosing: () => this.#watches.notify(),
@@ -282,23 +285,25 @@ export class Session {
     }
   }
 
-  /** @param {any} message */
-  #receive(message) {
+  /** @param {Changes} message */
+  #receiveChanges(message) {
+    // On a slow line one batch may follow another at once, so a frame may never fall between them.
+    this.#confirmResponses();
+    this.state.changed(message);
+    // A heartbeat has only a position.
+    if (message.changes.length) this.#events.onChanges(message.changes);
+    this.#watches.notifySoon();
+  }
+
+  /** @param {WireResponse} response */
+  #receiveResponse(response) {
     const { state, requests, presence } = this;
-    if (message.method === "message") return this.#watches.hear(message.params);
-    if (message.method === "changes") {
-      // On a slow line one batch may follow another at once, so a frame may never fall between them.
-      this.#confirmResponses();
-      state.changed(message.params);
-      // A heartbeat has only a position.
-      if (message.params.changes.length) this.#events.onChanges(message.params.changes);
-      return this.#watches.notifySoon();
-    }
-    const request = requests.receive(message, state.requestCount);
+    const request = requests.receive(response, state.requestCount);
     if (!request) return;
-    if (!message.error) presence.record(request, message.result);
+    if (!response.error) presence.record(request, response.result);
     const concern = concernOf(request);
-    if (concern && !message.error) this.#concerns.set(concern, request.params.text);
+    const { text = "" } = request.params;
+    if (concern && !response.error) this.#concerns.set(concern, text);
     requests.send();
     // Watches are called before a write's promise settles. While more requests are in flight, defer
     // both to the next frame.

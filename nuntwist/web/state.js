@@ -7,6 +7,8 @@ import { levelsOf } from "./values.js";
 /** @import { Cache } from "./cache.js" */
 /** @import { ClientConnection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
+/** @import { CallResult, Changes, KeyChange, NodeFields, WatchParams } from "./wire.js" */
+/** @import { WatchResult, WatchTarget, WindowChange } from "./wire.js" */
 /** A subscription at the node: a key pattern, a live query or a query function.
  * @typedef {object} Subscription
  * @property {string} name Equal subscriptions have the same name. That of a pattern is the pattern.
@@ -21,21 +23,11 @@ import { levelsOf } from "./values.js";
  * @property {string} [cachedAt] The log position of its data from the cache, until the node responds.
  * @property {CallResult} [expected] A function's probable first result, which the node need not
  *   send again. */
-/** The fields that the node fills in for keys that match a template, in which `*` is any segment.
- * `initial` has their values for a new key. `created` and `updated` name the fields for times.
- * `settable` lists the fields in which the node keeps an owner or time that the client supplies.
- * All names are dotted paths.
- * @typedef {{template: string, initial: object, created?: string, updated?: string,
- *   settable?: string[]}} NodeFields */
-/** What a query function has returned or raised. The node computes `digest` from that.
- * @typedef {{digest: string, value?: any, error?: any}} CallResult */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
  * function has a `result`, and no keys.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number, truncated?: boolean, result?: CallResult}} Window */
-/** A `changes` notification.
- * @typedef {{position?: string, changes: any[], windows?: any[]}} Changes */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
  * @property {(key: string, subscriptions: Subscription[]) => void} onKey The entry of a key is
@@ -66,13 +58,17 @@ const fitsTemplate = (template, key) => {
   return filled.join("/") === key;
 };
 
+/** Name a live query or a query function, for `watch` and `unwatch`.
+ * @param {Subscription} subscription @returns {WatchTarget} */
+const queryTarget = ({ query, isQueryFunction }) => (isQueryFunction ? { call: query } : { query });
+
 /** A copy of the watched part of the database. It knows nothing of pending writes.
  *
  * All subscriptions that the node has confirmed are at the same log position at all times, so the
  * watches can be called at any moment. Changes wait in `#batch` until their position arrives. After
  * a reconnect they also wait in `#deferred`, until the last subscription has resumed. */
 export class SubscriptionState {
-  /** The entries of the watched keys. @type {KeyMap<{value: any, version: string}>} */
+  /** The entries of the watched keys. @type {KeyMap<KeyChange>} */
   known = new KeyMap();
   /** With `persist`, this is fulfilled when `cache` is set or cannot be used.
    * @type {Promise<void> | undefined} */
@@ -220,13 +216,13 @@ export class SubscriptionState {
   unwatch(name) {
     const subscription = this.#subscriptions.get(name);
     if (!subscription) return;
-    const { query, isQueryFunction } = subscription;
+    const { query } = subscription;
     this.#remove(subscription);
     for (const key of query ? [] : this.known.keysOf(name)) this.#spareKeys.add(key);
     this.#evict();
     const isRequested = !this.#unrequested.delete(subscription) && !subscription.isReadingCache;
     if (!isRequested && !this.#connection.isReady) return;
-    const params = query ? { [isQueryFunction ? "call" : "query"]: query } : { patterns: [name] };
+    const params = query ? queryTarget(subscription) : { patterns: [name] };
     this.#connection.ask("unwatch", params).catch(() => {});
   }
 
@@ -384,7 +380,7 @@ export class SubscriptionState {
   /** Send a `watch` request, and handle its response.
    * @param {Subscription[]} subscriptions @param {string} since */
   async #fetch(subscriptions, since) {
-    const [{ name, pattern, query, isQueryFunction, hasState, cachedAt, expected }] = subscriptions;
+    const [{ name, pattern, query, hasState, cachedAt, expected }] = subscriptions;
     const result = expected ?? this.windowOf(name)?.result;
     const isEarly = !this.#connection.isReady;
     try {
@@ -395,8 +391,9 @@ export class SubscriptionState {
       const patterns = subscriptions
         .map((subscription) => subscription.name)
         .filter((its) => this.#subscriptions.has(its));
+      /** @type {WatchParams} */
       const params = {
-        ...(query ? { [isQueryFunction ? "call" : "query"]: query } : { patterns }),
+        ...(query ? queryTarget(subscriptions[0]) : { patterns }),
         digest: result?.digest,
         since: cachedAt ?? since,
       };
@@ -411,7 +408,7 @@ export class SubscriptionState {
 
   /** Handle the response to `watch`. It ends the batch that has the subscription's initial data.
    * @param {Subscription[]} subscriptions
-   * @param {{position: string, reset: boolean, window?: string, fields?: NodeFields[]}} response
+   * @param {WatchResult} response
    * @param {CallResult} [result] the result whose digest the request has passed */
   #accept(subscriptions, { position, reset, window, fields }, result) {
     const received = new Set(this.#batch.flatMap(({ changes }) => changes.map(({ key }) => key)));
@@ -483,7 +480,7 @@ export class SubscriptionState {
     this.cache?.commit(this.#position);
   }
 
-  /** @param {any} change */
+  /** @param {KeyChange} change */
   #put(change) {
     const { key, removed } = change;
     const subscriptions = this.holdersOf(key);
@@ -506,10 +503,7 @@ export class SubscriptionState {
     this.#spareKeys.add(key);
   }
 
-  /** Update the result of a live query, from a full list (`keys`) or a diff (`left`, `placed`).
-   * @param {{id: string, keys?: string[], count?: number, left?: string[], truncated?: boolean,
-   *   placed?: [number, string][], prefixes?: {prefix: string, count: number}[]} &
-   *   Partial<CallResult>} message */
+  /** Update the result of a live query or a query function. @param {WindowChange} message */
   #move({ id, keys, count, truncated, left = [], placed = [], prefixes, digest, value, error }) {
     /** @type {Window} */
     const window = this.#windows.get(id) ?? { keys: [], keySet: new Set(), prefixes: new Map() };

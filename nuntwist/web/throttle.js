@@ -71,8 +71,8 @@ export class Throttle {
   combination({ method, params }) {
     const request = this.#open.get(params.key);
     if (request?.method !== method) return undefined;
-    const isEqual = (/** @type {string} */ name) => request.params[name] === params[name];
-    if (!["ttl_ms", "ephemeral", "keep_ttl"].every(isEqual)) return undefined;
+    const lifetime = /** @type {const} */ (["ttl_ms", "ephemeral", "keep_ttl"]);
+    if (lifetime.some((name) => request.params[name] !== params[name])) return undefined;
     const value =
       method === "set" ? params.value : combinedPatch(request.params.value, params.value);
     return value === undefined ? undefined : { request, value };

@@ -8,6 +8,7 @@ import { copyOf, matches } from "./values.js";
 /** @import { UploadOptions } from "./nuntwist.js" */
 /** @import { Call } from "./requests.js" */
 /** @import { Session } from "./session.js" */
+/** @import { Ticket } from "./wire.js" */
 
 /** An upload fails after this many attempts without progress, which take about two minutes. */
 const MAX_CHUNK_FAILURES = 16;
@@ -62,7 +63,7 @@ async function sendChunk(connection, path, body, signal) {
 }
 
 /** Send the bytes of a file, and return its receipt.
- * @param {ClientConnection} connection @param {{url: string, chunk_bytes: number}} ticket
+ * @param {ClientConnection} connection @param {Ticket} ticket
  * @param {Blob} file @param {UploadOptions} options */
 async function sendChunks(connection, ticket, file, { onprogress, signal }) {
   let offset = 0;
@@ -106,7 +107,7 @@ export class Uploads {
   /** Supersede the uploads whose keys or files a call removes. @param {Call} call */
   onCall(call) {
     if (!this.#running.size) return;
-    for (const { op, key, pattern, value } of /** @type {any[]} */ (operationsOf(call))) {
+    for (const { op, key, pattern, value } of operationsOf(call)) {
       if (op !== "remove" && (op !== "merge" || value?.file !== null)) continue;
       for (const other of this.#running.keys()) {
         if (pattern ? matches(pattern, other) : key === other) this.#supersede(other);
@@ -151,7 +152,8 @@ export class Uploads {
         const described = { size: file.size, name: name ?? file.name, type: type ?? file.type };
         // This request is never aborted, because only its response allows freeing the room.
         const ticket = await request("upload", { ...described, value });
-        const cancel = { method: "cancel_upload", params: { url: ticket.url }, isUnnumbered: true };
+        const params = copyOf({ url: ticket.url });
+        const cancel = { method: "cancel_upload", params, isUnnumbered: true };
         // If this request fails, the node treats the upload as idle.
         freeRoom = () => requests.call(cancel).catch(() => {});
         const chunkOptions = { onprogress, signal: transfer.signal };

@@ -90,7 +90,8 @@ export class QueryView {
   /** The last order of the keys, or the last count. @type {string | number | undefined} */
   #shape;
 
-  /** @param {Subscription} subscription @param {boolean} isBackwards whether to reverse the query's order
+  /** @param {Subscription} subscription
+   * @param {boolean} isBackwards whether to reverse the query's order
    * @param {SubscriptionState} state @param {Pending} pending */
   constructor({ name, query }, isBackwards, state, pending) {
     this.#name = name;

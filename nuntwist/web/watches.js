@@ -8,8 +8,9 @@ import { KeyView, PatternView, QueryView } from "./views.js";
 
 /** @import { OnCallError, OnError, OnResult, Query } from "./nuntwist.js" */
 /** @import { Pending } from "./pending.js" */
-/** @import { CallResult, Subscription, SubscriptionState } from "./state.js" */
+/** @import { Subscription, SubscriptionState } from "./state.js" */
 /** @import { View, ViewUpdate } from "./views.js" */
+/** @import { CallResult, ErrorData, Published } from "./wire.js" */
 /** A watch or a listener.
  * @typedef {object} Watch
  * @property {Subscription} subscription Its subscription at the node, which equal watches share.
@@ -241,8 +242,7 @@ export class Watches {
     return this.#add({ subscription, changed: new Set(), hear, onError });
   }
 
-  /** Deliver a published message to the listeners.
-   * @param {{key: string, value: any, from: string}} message */
+  /** Deliver a published message to the listeners. @param {Published} message */
   hear({ key, value, from }) {
     const listeners = this.#watchesOf(this.#state.holdersOf(key)).filter(({ hear }) => hear);
     for (const listener of listeners.sort(bySerial)) {
@@ -327,7 +327,8 @@ export class Watches {
    * @param {NuntwistError} error */
   refuse(name, error) {
     const refused = [...(name === undefined ? this.#watches : this.#byName.get(name))];
-    const wait = error.data.retry_after_ms;
+    /** @type {ErrorData} */
+    const { retry_after_ms: wait = 0 } = error.data;
     const mayRecover = isAboutRights(error) || error.kind === "not_found" || wait > 0;
     for (const watch of refused) {
       this.#stop(watch);

@@ -2,10 +2,8 @@ import type { ClientConnection } from "./connection.js";
 import type { Outbox } from "./outbox.js";
 import type { Pending } from "./pending.js";
 import type { Subscription, SubscriptionState } from "./state.js";
-export type Entry = {
-    value: any;
-    version?: string;
-};
+import type { KeyChange } from "./wire.js";
+export type Entry = Pick<KeyChange, "value" | "version">;
 export type Digest = {
     hash: number;
     size: number;

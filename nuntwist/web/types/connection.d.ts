@@ -1,6 +1,14 @@
 import { NuntwistError } from "./errors.js";
 import type { Problem, Settings, Status } from "./nuntwist.js";
 import type { Login, Users } from "./users.js";
+import type { Changes, LoginResult } from "./wire.js";
+import type { Published, SocketMethods, WatchResult, WireResponse } from "./wire.js";
+export type Asked = {
+    method: string;
+    onResult?: (result: any) => void;
+    resolve: (result: any) => void;
+    reject: (error: NuntwistError) => void;
+};
 export type Phase = "waiting" | "preparing" | "opening" | "open" | "loggingIn" | "checkingUser" | "pausedAtLogin" | "catchingUp" | "online" | "paused" | "frozen" | "ended";
 export type ConnectionEvents = {
     /**
@@ -33,17 +41,18 @@ export type ConnectionEvents = {
      * An outage has ended, and the socket has survived it.
      */
     onResume: () => void;
+    onChanges: (changes: Changes) => void;
+    onPublished: (message: Published) => void;
     /**
-     * A message has arrived that is not a response to
-     * `ask`.
+     * A response that is not for `ask`.
      */
-    onMessage: (message: any) => void;
+    onResponse: (response: WireResponse) => void;
     /**
-     * The node has not run a request, and
-     * asks for a retry: on this socket after `pause` milliseconds, or else on a new one or after
-     * the outage.
+     * The node has not run a
+     * request, and asks for a retry: on this socket after `pause` milliseconds, or else on a new one
+     * or after the outage.
      */
-    onNotDone: (id: number, pause?: number) => void;
+    onNotDone: (id: WireResponse["id"], pause?: number) => void;
     /**
      * A liveness probe returned the log position.
      */
@@ -78,8 +87,9 @@ export declare class ClientConnection {
      * is undefined while unknown, and null for a token without a user.
      * @type {string | null | undefined} */
     user: string | null | undefined;
-    /** The response to the last login that has confirmed `user`. @type {any} */
-    login: any;
+    /** The response to the last login that has confirmed `user`.
+     * @type {LoginResult | undefined} */
+    login: LoginResult | undefined;
     /** The retry token for a write that is first sent now: that of the login, with the log index of
      * the latest position. @type {string | undefined} */
     retryToken: string | undefined;
@@ -116,20 +126,24 @@ export declare class ClientConnection {
     on(type: string, call: (event: Event) => void): void;
     /** Send a message. It throws `too_large` if the message exceeds the node's size limit, because
      * the node would close the connection.
-     * @param {object} message */
-    send(message: object): void;
+     * @param {{id: WireResponse["id"], method: string, params: object}} message */
+    send(message: {
+        id: WireResponse["id"];
+        method: string;
+        params: object;
+    }): void;
     /** Send a request on the current socket only. If the socket is lost, the promise never
      * settles.
-     * @param {string} method @param {object} params
-     * @param {(result: any) => void} [onResult] It is called before any later message is handled.
-     * @returns {Promise<any>} */
-    ask(method: string, params: object, onResult?: (result: any) => void): Promise<any>;
+     * @template {keyof SocketMethods} Method
+     * @param {Method} method @param {SocketMethods[Method]["params"]} params
+     * @param {(result: SocketMethods[Method]["result"]) => void} [onResult] It is called before any
+     *   later message is handled.
+     * @returns {Promise<SocketMethods[Method]["result"]>} */
+    ask<Method extends keyof SocketMethods>(method: Method, params: SocketMethods[Method]["params"], onResult?: (result: SocketMethods[Method]["result"]) => void): Promise<SocketMethods[Method]["result"]>;
     /** Send an empty watch as a health check. A node whose data may be stale refuses it, which causes
      * a reconnect unless the session is paused.
-     * @param {(result: {position: string}) => void} [onResult] @returns {Promise<unknown>} */
-    probe(onResult?: (result: {
-        position: string;
-    }) => void): Promise<unknown>;
+     * @param {(result: WatchResult) => void} [onResult] @returns {Promise<unknown>} */
+    probe(onResult?: (result: WatchResult) => void): Promise<unknown>;
     /** Drop the socket, and try the next URL after a back-off.
      * @param {number} [least] the minimum delay that the node has requested, in milliseconds
      * @param {Problem} [problem] why the attempt has failed, if its socket has opened

@@ -1,6 +1,6 @@
 import type { NuntwistError } from "./errors.js";
 import type { OnCallError, PagedList } from "./nuntwist.js";
-import type { CallResult } from "./state.js";
+import type { CallResult } from "./wire.js";
 import type { Watches } from "./watches.js";
 export type LoadedPage = {
     size: number;

@@ -1,6 +1,7 @@
 import type { Operation, Options } from "./nuntwist.js";
 import type { Requests } from "./requests.js";
-import type { NodeFields, SubscriptionState } from "./state.js";
+import type { SubscriptionState } from "./state.js";
+import type { AnyResult, NodeFields } from "./wire.js";
 export type Timed = Operation & {
     time?: number;
     stamp?: number;
@@ -64,9 +65,9 @@ export declare class Pending {
      * @param {Operation} operation @param {Partial<Operation>} fields */
     revise(operation: Operation, fields: Partial<Operation>): void;
     /** Stop applying a write optimistically, because it is now in the node's state or has failed.
-     * @param {Operation[]} write @param {any} [result] the node's result; undefined after a failure
-     */
-    drop(write: Operation[], result?: any): void;
+     * @param {Operation[]} write
+     * @param {Partial<AnyResult>} [result] the node's result; undefined after a failure */
+    drop(write: Operation[], result?: Partial<AnyResult>): void;
     /** Remember the value of a key that is about to change, if the key has pending writes. Returns
      * whether it is remembered, in which case `takeTouched` reports any change.
      * @param {string} key */

@@ -1,5 +1,6 @@
 import type { ClientConnection } from "./connection.js";
 import type { Call, PendingRequest, Requests } from "./requests.js";
+import type { AnyResult } from "./wire.js";
 /** Tracks the ephemeral keys of the session, and restores them after a reconnect. */
 export declare class EphemeralKeys {
     #private;
@@ -22,8 +23,8 @@ export declare class EphemeralKeys {
     /** Discard the predicted set of ephemeral keys, so that the next `claim` computes it again. */
     dropClaims(): void;
     /** Record what a request has done to the ephemeral keys.
-     * @param {PendingRequest} request @param {any} result */
-    record(request: PendingRequest, result: any): void;
+     * @param {PendingRequest} request @param {AnyResult} result */
+    record(request: PendingRequest, result: AnyResult): void;
     /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending merge
      * needs the key, so it is a reason to wait only if its request has a condition: the renewal would
      * change the version, or store a patch that the node has refused. */

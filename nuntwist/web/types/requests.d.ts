@@ -1,12 +1,13 @@
 import { NuntwistError } from "./errors.js";
 import type { ClientConnection } from "./connection.js";
 import type { Outbox } from "./outbox.js";
+import type { AnyParams, AnyResult, WireResponse, WriteParams } from "./wire.js";
 export type Call = {
     method: string;
     /**
      * A private copy, which the application cannot change.
      */
-    params: any;
+    params: AnyParams;
     /**
      * For `add`: the key is generated from this prefix and the time.
      */
@@ -82,8 +83,8 @@ export type NumberedWrite = PendingRequest & {
 /** Throw `too_large` if the queue is full. @param {number} count the number of pending calls */
 export declare const checkRoom: (count: number) => void;
 /** The operations of a call; only a transaction has more than one.
- * @param {Call} call @returns {any[]} */
-export declare const operationsOf: ({ method, params }: Call) => any[];
+ * @param {Call} call @returns {AnyParams[]} */
+export declare const operationsOf: ({ method, params }: Call) => AnyParams[];
 /** Compare calls or operations by the time at which the application made them.
  * @param {{stamp?: number}} left @param {{stamp?: number}} right */
 export declare const byStamp: (left: {
@@ -93,54 +94,47 @@ export declare const byStamp: (left: {
 }) => number;
 /** Return "write" or "read" if a call is a classic command that sets that concern.
  * @param {Call} call */
-export declare const concernOf: ({ method, params }: Call) => string | undefined;
+export declare const concernOf: ({ method, params: { text } }: Call) => string | undefined;
 /** Whether an operation depends on the version or the existence of its key.
- * @param {{if_version?: string, if_exists?: boolean}} operation */
-export declare const hasCondition: ({ if_version, if_exists }: {
-    if_version?: string;
-    if_exists?: boolean;
-}) => boolean;
+ * @param {WriteParams} operation */
+export declare const hasCondition: ({ if_version, if_exists }: WriteParams) => boolean;
 /** The requests of a session. Each is retried on every new socket until it has a response. */
 export declare class Requests {
     #private;
-    /** The pending requests, in order, by id. @type {Map<number, PendingRequest>} */
-    waiting: Map<number, PendingRequest>;
+    /** The pending requests, in order, by id. @type {Map<WireResponse["id"], PendingRequest>} */
+    waiting: Map<WireResponse["id"], PendingRequest>;
     /** @param {ClientConnection} connection @param {Outbox} outbox
      * @param {() => void} beforeSending Called first, to send what must precede the queued requests.
      * @param {(call: Call) => void} onCall Called before a call is queued. */
     constructor(connection: ClientConnection, outbox: Outbox, beforeSending: () => void, onCall: (call: Call) => void);
     /** Send a request, with retries. Its promise settles after `confirm` and `settle`.
-     * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
-    call(call: Call, signal?: AbortSignal): Promise<any>;
+     * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<AnyResult>} */
+    call(call: Call, signal?: AbortSignal): Promise<AnyResult>;
     /** Combine a throttled call into a waiting write, if possible. Returns the parameters of that
      * write, which then have the value of both.
      * @param {Call} call */
-    combine(call: Call): any;
+    combine(call: Call): AnyParams | undefined;
     /** Send the throttled writes without waiting, and combine no more calls into them. */
     releaseThrottled(): void;
     /** Return the timestamp that orders a new call in the queue. */
     nextStamp(): number;
     /** Insert writes that were taken over from closed tabs into the queue, by timestamp.
-     * @param {StoredCall[]} calls @returns {Promise<any>[]} their results */
-    adopt(calls: StoredCall[]): Promise<any>[];
+     * @param {StoredCall[]} calls @returns {Promise<AnyResult>[]} their results */
+    adopt(calls: StoredCall[]): Promise<AnyResult>[];
     /** After a login, generate the keys of the `add` calls that have waited for the node's time. Mark
      * the queued requests as backlog, so that a rate limit delays them and does not fail them. */
     resume(): void;
     /** Send the queued requests that may be sent now. */
     send(): void;
     /** Handle a response; returns its request, unless that was abandoned or is queued again.
-     * @param {{id: number, result?: any, error?: any}} response
+     * @param {WireResponse} response
      * @param {number} watchCount how many `watch` requests were sent so far */
-    receive({ id, result, error }: {
-        id: number;
-        result?: any;
-        error?: any;
-    }, watchCount: number): void | PendingRequest;
+    receive({ id, result, error }: WireResponse, watchCount: number): void | PendingRequest;
     /** Record that the node has not run the attempt in flight, and that the request is retried.
-     * @param {number} id
+     * @param {WireResponse["id"]} id
      * @param {number} [pause] After a rate limit: for how many milliseconds no write is sent. Without
      *   it, `lost` or `receive` queues the request again. */
-    notDone(id: number, pause?: number): void;
+    notDone(id: WireResponse["id"], pause?: number): void;
     /** Queue the requests in flight again, because their socket is lost. */
     lost(): void;
     /** Let the next `settle` include the responses so far, unless they wait for a watch.

@@ -9,6 +9,7 @@ import type { Problem, Settings, Status } from "./nuntwist.js";
 import type { Call } from "./requests.js";
 import type { Login, Users } from "./users.js";
 import type { Watches } from "./watches.js";
+import type { AnyResult, KeyChange } from "./wire.js";
 export type SharedParts = {
     settings: Settings & {
         url: string[];
@@ -50,7 +51,7 @@ export type SessionEvents = {
     /**
      * The node has sent changes.
      */
-    onChanges: (changes: any[]) => void;
+    onChanges: (changes: KeyChange[]) => void;
     /**
      * An adopted write has failed.
      */
@@ -92,6 +93,6 @@ export declare class Session {
     /** Settle the promises of the requests whose effects the watches have shown. */
     settle(): void;
     /** Send a write, and apply it optimistically until it has a response.
-     * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<any>} */
-    submit(call: Call, signal?: AbortSignal): Promise<any>;
+     * @param {Call} call @param {AbortSignal} [signal] @returns {Promise<AnyResult>} */
+    submit(call: Call, signal?: AbortSignal): Promise<AnyResult>;
 }

@@ -2,6 +2,7 @@ import { KeyMap } from "./maps.js";
 import type { Cache } from "./cache.js";
 import type { ClientConnection } from "./connection.js";
 import type { NuntwistError } from "./errors.js";
+import type { CallResult, Changes, KeyChange, NodeFields } from "./wire.js";
 export type Subscription = {
     /**
      * Equal subscriptions have the same name. That of a pattern is the pattern.
@@ -43,18 +44,6 @@ export type Subscription = {
      */
     expected?: CallResult;
 };
-export type NodeFields = {
-    template: string;
-    initial: object;
-    created?: string;
-    updated?: string;
-    settable?: string[];
-};
-export type CallResult = {
-    digest: string;
-    value?: any;
-    error?: any;
-};
 export type Window = {
     keys: string[];
     keySet: Set<string>;
@@ -62,11 +51,6 @@ export type Window = {
     count?: number;
     truncated?: boolean;
     result?: CallResult;
-};
-export type Changes = {
-    position?: string;
-    changes: any[];
-    windows?: any[];
 };
 export type StateEvents = {
     /**
@@ -105,6 +89,8 @@ export type StateEvents = {
 /** @import { Cache } from "./cache.js" */
 /** @import { ClientConnection } from "./connection.js" */
 /** @import { NuntwistError } from "./errors.js" */
+/** @import { CallResult, Changes, KeyChange, NodeFields, WatchParams } from "./wire.js" */
+/** @import { WatchResult, WatchTarget, WindowChange } from "./wire.js" */
 /** A subscription at the node: a key pattern, a live query or a query function.
  * @typedef {object} Subscription
  * @property {string} name Equal subscriptions have the same name. That of a pattern is the pattern.
@@ -119,21 +105,11 @@ export type StateEvents = {
  * @property {string} [cachedAt] The log position of its data from the cache, until the node responds.
  * @property {CallResult} [expected] A function's probable first result, which the node need not
  *   send again. */
-/** The fields that the node fills in for keys that match a template, in which `*` is any segment.
- * `initial` has their values for a new key. `created` and `updated` name the fields for times.
- * `settable` lists the fields in which the node keeps an owner or time that the client supplies.
- * All names are dotted paths.
- * @typedef {{template: string, initial: object, created?: string, updated?: string,
- *   settable?: string[]}} NodeFields */
-/** What a query function has returned or raised. The node computes `digest` from that.
- * @typedef {{digest: string, value?: any, error?: any}} CallResult */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
  * function has a `result`, and no keys.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
  *   count?: number, truncated?: boolean, result?: CallResult}} Window */
-/** A `changes` notification.
- * @typedef {{position?: string, changes: any[], windows?: any[]}} Changes */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
  * @property {(key: string, subscriptions: Subscription[]) => void} onKey The entry of a key is
@@ -156,11 +132,8 @@ export declare const MAX_IN_WINDOW = 1000;
  * a reconnect they also wait in `#deferred`, until the last subscription has resumed. */
 export declare class SubscriptionState {
     #private;
-    /** The entries of the watched keys. @type {KeyMap<{value: any, version: string}>} */
-    known: KeyMap<{
-        value: any;
-        version: string;
-    }>;
+    /** The entries of the watched keys. @type {KeyMap<KeyChange>} */
+    known: KeyMap<KeyChange>;
     /** With `persist`, this is fulfilled when `cache` is set or cannot be used.
      * @type {Promise<void> | undefined} */
     opening: Promise<void> | undefined;

@@ -54,7 +54,8 @@ export declare class PatternView implements View {
  * @implements {View} */
 export declare class QueryView implements View {
     #private;
-    /** @param {Subscription} subscription @param {boolean} isBackwards whether to reverse the query's order
+    /** @param {Subscription} subscription
+     * @param {boolean} isBackwards whether to reverse the query's order
      * @param {SubscriptionState} state @param {Pending} pending */
     constructor({ name, query }: Subscription, isBackwards: boolean, state: SubscriptionState, pending: Pending);
     /** @param {string} key @param {any} value */

@@ -1,8 +1,9 @@
 import { NuntwistError } from "./errors.js";
 import type { OnCallError, OnError, OnResult, Query } from "./nuntwist.js";
 import type { Pending } from "./pending.js";
-import type { CallResult, Subscription, SubscriptionState } from "./state.js";
+import type { Subscription, SubscriptionState } from "./state.js";
 import type { View } from "./views.js";
+import type { CallResult, Published } from "./wire.js";
 export type Watch = {
     /**
      * Its subscription at the node, which equal watches share.
@@ -75,13 +76,8 @@ export declare class Watches {
     /** Begin to listen; returns a function that ends it.
      * @param {string} pattern @param {Function} hear @param {OnError} [onError] */
     listen(pattern: string, hear: Function, onError?: OnError): () => void;
-    /** Deliver a published message to the listeners.
-     * @param {{key: string, value: any, from: string}} message */
-    hear({ key, value, from }: {
-        key: string;
-        value: any;
-        from: string;
-    }): void;
+    /** Deliver a published message to the listeners. @param {Published} message */
+    hear({ key, value, from }: Published): void;
     /** Note that a key has changed for some subscriptions.
      * @param {string} key @param {Subscription[]} subscriptions */
     markKey(key: string, subscriptions: Subscription[]): void;

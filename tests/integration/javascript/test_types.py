@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
+import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -88,6 +91,34 @@ def test_the_committed_type_declarations_are_current_and_check_example_calls(
     (tmp_path / "other.mts").write_text(PAGE.replace('"nuntwist"', '"./served.mjs"'))
     options = ["--strict", "--noEmit", "--module", "nodenext"]
     run(tmp_path, "node_modules/.bin/tsc", *options, "page.mts", "other.mts")
+
+
+MISSPELT = [
+    ("connection.js", "response.retry_token", "response.retrytoken"),
+    ("connection.js", 'client: "pause"', 'clients: "pause"'),
+    ("connection.js", "{ kind, retry_after_ms }", "{ kind, retry_after: retry_after_ms }"),
+    ("nuntwist.js", "response.prefixes", "response.levels"),
+    ("presence.js", "renew: true", "renews: true"),
+    ("requests.js", "again: !!sent", "again: !!sent, age_s: 0"),
+    ("requests.js", "params.ephemeral", "params.ephemerals"),
+    ("state.js", "since: cachedAt", "sinse: cachedAt"),
+    ("state.js", "{ key, removed } = change", "{ key, deleted: removed } = change"),
+]
+
+
+def test_a_misspelt_field_of_the_wire_fails_the_type_check(tmp_path: Path) -> None:
+    shutil.copytree(WEB, tmp_path / "web")
+    expected = set()
+    for name, right, wrong in MISSPELT:
+        path = tmp_path / "web" / name
+        before, found, after = path.read_text().partition(right)
+        assert found, right
+        path.write_text(before + wrong + after)
+        expected.add((name, str(before.count("\n") + 1)))
+    options = ["--allowJs", "--checkJs", "--strict", "--noEmit", "--target", "es2023"]
+    command = [str(install(ROOT) / ".bin/tsc"), *options, "web/nuntwist.js"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+    assert set(re.findall(r"^web/(\w+\.js)\((\d+),", done.stdout, re.MULTILINE)) == expected
 
 
 @pytest.mark.parametrize("script", ["lint", "check-format", "check-console"])
