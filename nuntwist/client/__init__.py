@@ -12,22 +12,22 @@ The *core* does no I/O, and runs in one thread. The JavaScript client has the sa
 - ``state`` keeps the watches and their resume tokens, and collects the changes for each watch.
 
 ``database``, ``watches`` and ``admin`` define each public call once, as a coroutine that waits for
-the core through a :class:`~nuntwist.client.driver.Driver`. An *adapter* (``blocking``, ``asyncio``
-or ``twisted``) provides that driver, the WebSocket and the timers. Values are encoded and decoded
-(``values``) in the thread of the caller; the core holds only their JSON text. ``calls`` checks the
-arguments of a call, and turns them into the parameters of a request. ``write_kinds`` describes the
-kinds of write. ``errors`` has the exceptions, ``env_file`` reads the variables of a ``.env`` file,
-``proxy`` chooses an HTTP proxy, ``sockets`` and ``name_endpoint`` connect asyncio and Twisted to a
-host with several addresses, ``health`` checks nodes, ``tokens`` fetches and renews tokens,
-``files`` transfers files, ``child_node`` starts a node in a child process, and ``testing`` uses
-that for the tests of an application. ``mistakes`` reports, during development, the calls that
-probably lose data.
+the core (``waiting``) through a :class:`~nuntwist.client.driver.Driver`. An *adapter*
+(``blocking``, ``asyncio`` or ``twisted``) provides that driver, the WebSocket and the timers.
+Values are encoded and decoded (``values``) in the thread of the caller; the core holds only their
+JSON text. ``calls`` checks the arguments of a call, and turns them into the parameters of a
+request. ``settings`` checks the arguments of ``connect``, ``write_kinds`` describes the kinds of
+write, and ``generated_keys`` makes the keys of ``add``. ``errors`` has the exceptions, ``env_file``
+reads the variables of a ``.env`` file, ``proxy`` chooses an HTTP proxy, ``sockets`` and
+``name_endpoint`` connect asyncio and Twisted to a host with several addresses, ``health`` checks
+nodes, ``tokens`` fetches and renews tokens, ``files`` transfers files, ``child_node`` starts a node
+in a child process, and ``testing`` uses that for the tests of an application. ``mistakes`` reports,
+during development, the calls that probably lose data.
 """
 
 from nuntwist.client.admin import InvalidValues, Verdict
 from nuntwist.client.blocking import Admin, Database, File, Stream, connect
 from nuntwist.client.calls.options import Operation
-from nuntwist.client.connection import Status
 from nuntwist.client.database import REMOVE, Entries, Versioned, Written
 from nuntwist.client.errors import (
     Closed,
@@ -47,6 +47,7 @@ from nuntwist.client.errors import (
     WrongType,
 )
 from nuntwist.client.files.reader import StoredFile
+from nuntwist.client.settings import Status
 from nuntwist.client.watches import CallResult, Message, Picture
 
 __all__ = [

@@ -10,11 +10,11 @@ from msgspec import Raw, Struct, json
 from msgspec.structs import asdict
 
 from nuntwist.client.calls.arguments import checked_methods
-from nuntwist.client.connection import ConnectionSettings, refuse_credentials
 from nuntwist.client.database import Database, Transport
 from nuntwist.client.driver import NetworkDriver
 from nuntwist.client.errors import Invalid
 from nuntwist.client.requests import PendingRequest, RequestKind
+from nuntwist.client.settings import ConnectionSettings, refuse_credentials
 from nuntwist.client.values import MISSING, Body, decode, encode
 
 

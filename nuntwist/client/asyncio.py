@@ -31,14 +31,7 @@ from websockets.uri import WebSocketURI, parse_uri
 
 from nuntwist.client import admin
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import (
-    CLOSE_SECONDS,
-    FULL_CODE,
-    ConnectionSettings,
-    ReconnectingSession,
-    Start,
-    proxies_of,
-)
+from nuntwist.client.connection import CLOSE_SECONDS, FULL_CODE, ReconnectingSession
 from nuntwist.client.database import Database, Login, Transport
 from nuntwist.client.errors import Invalid
 from nuntwist.client.files.chunks import ChunkConnection
@@ -46,7 +39,9 @@ from nuntwist.client.files.reader import AsyncFile
 from nuntwist.client.health import HEALTH_SECONDS, HealthCheck
 from nuntwist.client.proxy import MAX_RESPONSE, Proxy
 from nuntwist.client.requests import Reply
+from nuntwist.client.settings import ConnectionSettings, proxies_of
 from nuntwist.client.sockets import open_socket
+from nuntwist.client.waiting import Start
 from nuntwist.client.watches import Stream
 
 __all__ = ["Admin", "AsyncFile", "Database", "Stream", "connect"]

@@ -25,10 +25,11 @@ from nuntwist.client import admin, database, watches
 from nuntwist.client.asyncio import LoopDriver
 from nuntwist.client.calls.arguments import checked
 from nuntwist.client.calls.options import Timed
-from nuntwist.client.connection import ConnectionSettings, Start
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Closed, Invalid
 from nuntwist.client.files.reader import AsyncFile
+from nuntwist.client.settings import ConnectionSettings
+from nuntwist.client.waiting import Start
 from nuntwist.client.watches import Item, Message, T, Wrapper
 
 _Inner = TypeVar("_Inner")

@@ -11,21 +11,17 @@ from __future__ import annotations
 
 import logging
 import random
-import re
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
-from os import PathLike
-from typing import Any, Final, Literal, Protocol, TypeAlias
-from urllib.parse import quote, urlsplit
+from typing import Final, Protocol
+from urllib.parse import quote
 
 from msgspec import MsgspecError
 
 from nuntwist.client.errors import (
     TEMPORARY,
     Closed,
-    Invalid,
     NotFound,
     NuntwistError,
     OutcomeUnknown,
@@ -37,10 +33,10 @@ from nuntwist.client.errors import (
     error_of,
 )
 from nuntwist.client.files.chunks import ChunkRequest, HttpHost, HttpPool, base_url
+from nuntwist.client.generated_keys import NewKeys
 from nuntwist.client.health import (
     SLOW_OPEN_SECONDS,
     BalancerWatchdog,
-    CancellableCall,
     HealthCheck,
     OneShotTimer,
     OutageWatchdog,
@@ -48,7 +44,6 @@ from nuntwist.client.health import (
     RestartDetector,
 )
 from nuntwist.client.presence import EphemeralKeys
-from nuntwist.client.proxy import Proxy, proxy_for
 from nuntwist.client.requests import (
     PendingRequest,
     Reply,
@@ -57,9 +52,11 @@ from nuntwist.client.requests import (
     RequestState,
     concern_of,
 )
+from nuntwist.client.settings import ConnectionSettings, Status, websocket_url
 from nuntwist.client.state import Subscription, SubscriptionState
 from nuntwist.client.tokens import TokenHost, TokenSource
 from nuntwist.client.values import Body, Envelope, parse
+from nuntwist.client.waiting import GiveUp, Start, wait_for
 
 TICK_SECONDS: Final = 5.0
 PROBE_TICKS: Final = 7
@@ -83,94 +80,7 @@ CLOSE_SECONDS: Final = 1.0
 FULL_CODE: Final = 4013
 """The close code with which a full node refuses a WebSocket."""
 NO_ENGINE: Final = "it cannot reach its engine (PostgreSQL or NATS)"
-_SCHEMES: Final = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
-_DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
 _logger = logging.getLogger("nuntwist.client")
-
-Status: TypeAlias = Literal["connecting", "online", "offline", "refused", "closed"]
-GiveUp: TypeAlias = Callable[[], NuntwistError]
-"""A function that abandons a pending operation, and returns the timeout error to raise. The error
-says whether a write may have been applied."""
-Start: TypeAlias = Callable[[Reply], GiveUp]
-"""A function that starts an operation in the connection's thread, and returns a ``GiveUp`` for it.
-The operation passes its outcome to the ``Reply`` callback, possibly before the function returns."""
-
-
-@dataclass(frozen=True)
-class ConnectionSettings:
-    """Where and how to connect; see ``connect``.
-
-    :ivar needs_current: whether to try the next URL if a node has not caught up or has no primary.
-    :ivar on_event: called with the name and the text of each node event that the client does not
-        handle itself.
-    :ivar logs: whether lost and regained connections are logged.
-    :raise Invalid: if a URL is wrong, or both ``token`` and ``get_token`` are given.
-    """
-
-    url: str | Sequence[str]
-    database: str
-    token: str | None = field(default=None, repr=False)
-    user: str | None = None
-    get_token: Callable[[], Any] | None = None
-    timeout: float | None = 10.0
-    ca_file: str | PathLike[str] | None = None
-    max_message_bytes: int = 64 << 20
-    on_status: Callable[[Status], object] | None = None
-    needs_current: bool = True
-    on_event: Callable[[str, str], object] | None = None
-    logs: bool = True
-
-    def __post_init__(self) -> None:
-        if not [websocket_url(url) for url in self.urls]:
-            raise Invalid("give the URL of at least one node")
-        if self.token and self.get_token is not None:
-            raise Invalid("give either `token` or `get_token`, not both")
-
-    @property
-    def urls(self) -> list[str]:
-        """The URLs of the nodes."""
-        return [self.url] if isinstance(self.url, str) else list(self.url)
-
-    @property
-    def uses_tls(self) -> bool:
-        """Whether some node is reached over TLS."""
-        return any(websocket_url(url).startswith("wss:") for url in self.urls)
-
-
-def proxies_of(settings: ConnectionSettings) -> dict[str, Proxy | None]:
-    """Return the proxy of each node, by the address of its WebSocket.
-
-    :raise Invalid: if the environment names a proxy that cannot be used.
-    """
-    return {websocket_url(url): proxy_for(url) for url in settings.urls}
-
-
-def refuse_credentials(url: str) -> None:
-    """Raise :class:`Invalid` if a URL seems to contain a user or a password.
-
-    This is the test of :func:`nuntwist.base.addresses.has_credentials`, which a client does not
-    import.
-    """
-    if re.match(r"(\s*[\w+.-]+://)?+([^:]*+:.*|[^/]*)@", url, re.DOTALL):
-        raise Invalid("the URL of a node must not contain a user or a password")
-
-
-def websocket_url(url: str) -> str:
-    """Return the address of the WebSocket of a node.
-
-    :raise Invalid: if the text is not the URL of a node.
-    """
-    refuse_credentials(url)
-    try:
-        parts = urlsplit(url)
-        (parts.hostname or "").encode("idna")
-        is_valid = parts.scheme in _SCHEMES and parts.hostname and parts.port != 0
-    except ValueError:
-        is_valid = False
-    if not is_valid or not url.isascii() or not url.isprintable() or " " in url:
-        raise Invalid(f"{url!r} is not the URL of a node, as in http://127.0.0.1:3013")
-    path = parts.path.rstrip("/").removesuffix("/v1/ws")
-    return f"{_SCHEMES[parts.scheme]}://{parts.netloc}{path}/v1/ws"
 
 
 class Host(TokenHost, HttpHost, Protocol):
@@ -191,77 +101,11 @@ class Host(TokenHost, HttpHost, Protocol):
         """
 
 
-def wait_for(
-    call_later: Callable[[float, Callable[[], object]], CancellableCall],
-    start: Start,
-    timeout: float | None,
-    finish: Reply,
-) -> Callable[[], None]:
-    """Run ``start``, and wait for its reply with a timeout.
-
-    :param timeout: in seconds; None for no limit.
-    :param finish: is called once with the outcome, unless the wait is cancelled.
-    :return: a function that cancels the wait.
-    """
-    timer: CancellableCall | None = None
-    is_over = False
-
-    def end() -> bool:
-        nonlocal is_over
-        was_over, is_over = is_over, True
-        if timer is not None and not was_over:
-            timer.cancel()
-        return not was_over
-
-    def expire() -> None:
-        nonlocal is_over
-        is_over = True
-        finish(give_up())
-
-    def cancel() -> None:
-        if end():
-            give_up()
-
-    give_up = start(lambda outcome: end() and finish(outcome))
-    if timeout is not None and not is_over:
-        timer = call_later(max(0.0, timeout), expire)
-    return cancel
-
-
 def _is_refusal(outcome: Body | NuntwistError | None) -> bool:
     """Whether a response shows that a transaction was refused because of its contents."""
     if not isinstance(outcome, NuntwistError):
         return False
     return "index" in outcome.data or not isinstance(outcome, TEMPORARY)
-
-
-class NewKeys:
-    """Generates keys that sort by time, in the same format as the JavaScript client.
-
-    :param now: returns the time in milliseconds since 1970.
-    """
-
-    def __init__(self, now: Callable[[], int], rng: random.Random) -> None:
-        self._now = now
-        self._rng = rng
-        self._last_ms = 0
-
-    def next(self, prefix: str) -> str:
-        """Return a key that begins with a prefix, and sorts after the earlier ones."""
-        self._last_ms = time = max(self._now(), self._last_ms + 1)
-        return format_key(prefix, time, self._rng.getrandbits(32))
-
-
-def format_key(prefix: str, time: int, suffix: int) -> str:
-    """Return a generated key, given its time in milliseconds and a suffix of 32 bits."""
-    digits = "".join(_DIGITS[time // 36**place % 36] for place in reversed(range(9)))
-    return f"{prefix}{digits}{suffix:08x}"
-
-
-def split_key(key: bytes) -> tuple[bytes, int]:
-    """Return the prefix and the time of a generated key; the time is 0 for any other key."""
-    parts = re.fullmatch(rb"(.*)([0-9a-z]{9})[0-9a-f]{8}", key)
-    return (key, 0) if parts is None else (parts[1], int(parts[2], 36))
 
 
 class ReconnectingSession:
@@ -345,7 +189,7 @@ class ReconnectingSession:
         self._end("closed", Closed("the database was closed"))
 
     def wait(self, start: Start, timeout: float | None, finish: Reply) -> Callable[[], None]:
-        """Call :func:`wait_for`, using the event loop of this connection for the timeout."""
+        """Call ``wait_for``, using the event loop of this connection for the timeout."""
         return wait_for(self._host.call_later, start, timeout, finish)
 
     @property

@@ -34,15 +34,16 @@ from nuntwist.client.calls.options import (
     require_object,
 )
 from nuntwist.client.calls.updates import has_floats, keep_unchanged
-from nuntwist.client.connection import GiveUp, Status
 from nuntwist.client.driver import Driver, NetworkDriver
 from nuntwist.client.errors import Conflict, Invalid, NotFound, NuntwistError, Timeout, WrongType
 from nuntwist.client.files.calls import FileCalls
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind, concern_of
+from nuntwist.client.settings import Status
 from nuntwist.client.state import CallWatch, Listener, Watch
 from nuntwist.client.values import MISSING, Body, decode, encode, plain_scalar
 from nuntwist.client.values.dropped_fields import TypedReads
 from nuntwist.client.values.unset import encode_arguments, encode_patch
+from nuntwist.client.waiting import GiveUp
 from nuntwist.client.watches import (
     CallResult,
     Message,

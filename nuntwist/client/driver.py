@@ -6,11 +6,13 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from nuntwist.client.calls.options import Timed
-from nuntwist.client.connection import GiveUp, ReconnectingSession, Start, Status
+from nuntwist.client.connection import ReconnectingSession
 from nuntwist.client.files.chunks import ChunkRequest
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind
+from nuntwist.client.settings import Status
 from nuntwist.client.state import Subscription
 from nuntwist.client.values import Body
+from nuntwist.client.waiting import GiveUp, Start
 
 
 class Backend(Protocol):

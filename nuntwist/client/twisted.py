@@ -37,14 +37,7 @@ from zope.interface import implementer
 
 from nuntwist.client import admin, database, watches
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import (
-    CLOSE_SECONDS,
-    FULL_CODE,
-    ConnectionSettings,
-    ReconnectingSession,
-    Start,
-    proxies_of,
-)
+from nuntwist.client.connection import CLOSE_SECONDS, FULL_CODE, ReconnectingSession
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Invalid
 from nuntwist.client.files.chunks import ChunkConnection
@@ -53,6 +46,8 @@ from nuntwist.client.health import HEALTH_SECONDS, CancellableCall, HealthCheck
 from nuntwist.client.name_endpoint import NameEndpoint
 from nuntwist.client.proxy import Proxy
 from nuntwist.client.requests import Reply
+from nuntwist.client.settings import ConnectionSettings, proxies_of
+from nuntwist.client.waiting import Start
 from nuntwist.client.watches import Item, Wrapper
 
 __all__ = ["Admin", "AsyncFile", "Database", "Stream", "connect"]

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 from msgspec import Raw
 
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import GiveUp
 from nuntwist.client.driver import Driver
 from nuntwist.client.errors import Closed, Invalid, NuntwistError, Timeout, error_of
 from nuntwist.client.requests import Reply
 from nuntwist.client.state import Delta, Listener, Subscription
 from nuntwist.client.values import Body, Move, decode
+from nuntwist.client.waiting import GiveUp
 
 if TYPE_CHECKING:
     # Python 3.11's TypeVar has no ``default``. Type checkers always have typing_extensions.

@@ -11,8 +11,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import cancel_timer
-from nuntwist.client.connection import ConnectionSettings, ReconnectingSession, Status
+from nuntwist.client.connection import ReconnectingSession
 from nuntwist.client.errors import TEMPORARY, NuntwistError
+from nuntwist.client.settings import ConnectionSettings, Status
 from nuntwist.links.exchange import MAX_IN_FLIGHT, Exchange, LinkParts
 from nuntwist.links.messages import LinkEnded
 from nuntwist.links.site import Site

@@ -15,7 +15,7 @@ from typing import Final
 from nuntwist.access.rules.definitions import KeyRule, Rules
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.client import mistakes
-from nuntwist.client.connection import split_key
+from nuntwist.client.generated_keys import split_key
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.ranges import matched_by
 

@@ -27,7 +27,8 @@ from nuntwist.base.heap import freeze_heap
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH
 from nuntwist.base.metrics import NodeInfo
-from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
+from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.settings import ConnectionSettings
 from nuntwist.client.twisted import new_connection
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import NodeIdentity

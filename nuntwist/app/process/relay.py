@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from msgspec import json
 
-from nuntwist.client.connection import GiveUp, Start
 from nuntwist.client.errors import Closed, Invalid
 from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import PendingRequest, Reply
 from nuntwist.client.values import Body
+from nuntwist.client.waiting import GiveUp, Start
 from nuntwist.operations.in_process.local_backend import (
     CHUNK_TIMEOUT,
     LocalBackend,

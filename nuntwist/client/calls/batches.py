@@ -10,12 +10,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from nuntwist.client.connection import GiveUp
 from nuntwist.client.driver import Backend
 from nuntwist.client.errors import Invalid, NuntwistError, WrongType
 from nuntwist.client.requests import MAX_IN_FLIGHT, PendingRequest, Reply, RequestKind
 from nuntwist.client.values import Body, encode, plain_scalar
 from nuntwist.client.values.dropped_fields import TypedReads
+from nuntwist.client.waiting import GiveUp
 
 BATCH_KEYS: Final = 1_000
 """How many writes ``set_many`` queues before it waits for their responses."""

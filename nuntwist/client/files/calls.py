@@ -11,7 +11,6 @@ from msgspec import Raw, json
 
 from nuntwist.client.calls.arguments import checked_methods
 from nuntwist.client.calls.options import Timed, WriteOptions, params_of, require_object
-from nuntwist.client.connection import GiveUp
 from nuntwist.client.driver import Caller, Driver
 from nuntwist.client.errors import Forbidden, Invalid, NuntwistError, Timeout
 from nuntwist.client.files.reader import AsyncFile, Location, StoredFile
@@ -21,6 +20,7 @@ from nuntwist.client.files.uploads import Upload
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.values import decode, encode
 from nuntwist.client.values.unset import encode_patch
+from nuntwist.client.waiting import GiveUp
 
 RESUME_SECONDS: Final = 60.0
 """The least default timeout once a transfer has begun, so that it outlasts a restart."""

@@ -11,11 +11,11 @@ from typing import Any
 
 from msgspec import MsgspecError, Raw, json
 
-from nuntwist.client.connection import GiveUp
 from nuntwist.client.driver import Driver
 from nuntwist.client.errors import Conflict, Timeout
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.values import Body, matches
+from nuntwist.client.waiting import GiveUp
 
 
 class Upload:

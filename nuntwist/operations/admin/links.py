@@ -15,8 +15,8 @@ from twisted.logger import Logger
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.addresses import hide_credentials, is_loopback
 from nuntwist.base.log_entry import stamp_milliseconds
-from nuntwist.client.connection import refuse_credentials, websocket_url
 from nuntwist.client.errors import Invalid
+from nuntwist.client.settings import refuse_credentials, websocket_url
 from nuntwist.database import json_values
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase

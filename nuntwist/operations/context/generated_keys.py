@@ -5,7 +5,7 @@ from __future__ import annotations
 from secrets import randbits
 from typing import Final
 
-from nuntwist.client.connection import format_key
+from nuntwist.client.generated_keys import format_key
 
 
 class KeyGenerator:

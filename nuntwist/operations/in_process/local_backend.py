@@ -9,10 +9,12 @@ from typing import Final
 
 from msgspec import json
 
-from nuntwist.client.connection import GiveUp, NewKeys, Status
 from nuntwist.client.errors import Invalid, Timeout, WriteTimeout
+from nuntwist.client.generated_keys import NewKeys
 from nuntwist.client.requests import PendingRequest, RequestKind
+from nuntwist.client.settings import Status
 from nuntwist.client.state import Subscription
+from nuntwist.client.waiting import GiveUp
 
 CHUNK_TIMEOUT: Final = partial(Timeout, "the file store has not responded in time")
 

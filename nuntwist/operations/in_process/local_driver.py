@@ -13,11 +13,11 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.task import deferLater
 
 from nuntwist.base.clock import IClock
-from nuntwist.client.connection import GiveUp, Start, wait_for
 from nuntwist.client.errors import Closed, Invalid, error_of
 from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import PendingRequest, Reply
 from nuntwist.client.values import Body
+from nuntwist.client.waiting import GiveUp, Start, wait_for
 from nuntwist.errors import NOT_RUNNING, CommandError, Error
 from nuntwist.operations.in_process.local_backend import (
     CHUNK_TIMEOUT,

@@ -11,10 +11,11 @@ from urllib.parse import urlsplit
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
+from nuntwist.client.connection import ReconnectingSession
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
+from nuntwist.client.settings import ConnectionSettings
 from nuntwist.testing import UPGRADE, client_frame, split_frames
 from nuntwist.testing.clock import Process
 from tests.simulation.clients.client import DATABASE, TOKEN

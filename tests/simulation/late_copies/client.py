@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from twisted.internet.protocol import Protocol
 
-from nuntwist.client.connection import ConnectionSettings
 from nuntwist.client.errors import NuntwistError, OutcomeUnknown
 from nuntwist.client.requests import PendingRequest, RequestKind
+from nuntwist.client.settings import ConnectionSettings
 from nuntwist.pipeline.idempotency import UNKNOWN
 from nuntwist.testing import PASSWORD, USER, client_frame
 from nuntwist.testing.clock import Process

@@ -16,8 +16,8 @@ import pytest
 from nuntwist.access.rules.definitions import Rate
 from nuntwist.app import App, Context, Refused
 from nuntwist.base.log_entry import KEY
-from nuntwist.client.connection import ConnectionSettings
 from nuntwist.client.requests import PendingRequest, RequestKind
+from nuntwist.client.settings import ConnectionSettings
 from nuntwist.database import expired_responses
 from nuntwist.pipeline import idempotency, response_eviction, response_expiry
 from nuntwist.testing import PASSWORD, USER

@@ -8,7 +8,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
+from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.settings import ConnectionSettings
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import StoredDatabase
 from nuntwist.testing.clock import Process

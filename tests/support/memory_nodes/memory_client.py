@@ -9,10 +9,12 @@ from typing import Any
 from nuntwist import testing
 from nuntwist.client import Admin, Database, admin, database
 from nuntwist.client.blocking import run_blocking
-from nuntwist.client.connection import ConnectionSettings, ReconnectingSession, Start
+from nuntwist.client.connection import ReconnectingSession
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import HealthCheck
 from nuntwist.client.requests import Reply
+from nuntwist.client.settings import ConnectionSettings
+from nuntwist.client.waiting import Start
 from nuntwist.testing import EPOCH_2026, PASSWORD, USER, FrameConnection, MemoryNode, client_frame
 
 URL = "http://node"

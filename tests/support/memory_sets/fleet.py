@@ -9,7 +9,8 @@ from itertools import count
 from typing import Any
 
 from nuntwist.cli.admin import members
-from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
+from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.settings import ConnectionSettings
 from nuntwist.config import NodeConfig
 from tests.simulation.clients.host import PlainHost, url_of
 from tests.simulation.node import SimulatedNode, address_of

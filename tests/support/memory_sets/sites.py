@@ -12,10 +12,11 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import ConnectionSettings, ReconnectingSession
+from nuntwist.client.connection import ReconnectingSession
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
+from nuntwist.client.settings import ConnectionSettings
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import (

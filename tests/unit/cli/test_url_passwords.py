@@ -12,8 +12,8 @@ from nuntwist.access.rules.issuers import is_safe_url
 from nuntwist.accounts import config as accounts
 from nuntwist.base.postgresql import PostgresConnector
 from nuntwist.client import Invalid
-from nuntwist.client.connection import websocket_url
 from nuntwist.client.proxy import proxy_for
+from nuntwist.client.settings import websocket_url
 from nuntwist.cluster.shared_log import nats
 from nuntwist.config import make_config
 from nuntwist.errors import NodeError

@@ -11,8 +11,8 @@ from msgspec import Raw, json
 from nuntwist import client
 from nuntwist.base.limits import Limits, Quota
 from nuntwist.client.calls.batches import submit_batch
-from nuntwist.client.connection import GiveUp
 from nuntwist.client.requests import MAX_IN_FLIGHT, PendingRequest, RequestKind
+from nuntwist.client.waiting import GiveUp
 from nuntwist.plugins import ProposedWrite, Refused
 from nuntwist.protocol.calls.results import LoggedIn
 from nuntwist.testing import MemoryNode

@@ -23,12 +23,14 @@ import yaml
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
-from nuntwist.client.connection import ConnectionSettings, ReconnectingSession, Start
+from nuntwist.client.connection import ReconnectingSession
 from nuntwist.client.database import Database
 from nuntwist.client.errors import NuntwistError
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
+from nuntwist.client.settings import ConnectionSettings
+from nuntwist.client.waiting import Start
 from tests.support.node_js import node_js
 
 HERE = Path(__file__).parent

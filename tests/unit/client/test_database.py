@@ -14,7 +14,7 @@ import pytest
 from nuntwist import client
 from nuntwist.client import REMOVE, Versioned, admin, database, requests, twisted
 from nuntwist.client.asyncio import _WebSocket
-from nuntwist.client.connection import websocket_url
+from nuntwist.client.settings import websocket_url
 from nuntwist.errors import ErrorKind
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.json_node import node

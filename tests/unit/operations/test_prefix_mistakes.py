@@ -9,7 +9,7 @@ import pytest
 
 from nuntwist.app import App, PageRequest, Response
 from nuntwist.client import mistakes
-from nuntwist.client.connection import format_key
+from nuntwist.client.generated_keys import format_key
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.routes import Client
 from tests.support.memory_nodes.rules import Site

@@ -10,10 +10,10 @@ import pytest
 from msgspec import Raw
 from twisted.internet.defer import fail
 
-from nuntwist.client.connection import ConnectionSettings
 from nuntwist.client.errors import Forbidden
 from nuntwist.client.health import HealthCheck
 from nuntwist.client.requests import PendingRequest, RequestKind
+from nuntwist.client.settings import ConnectionSettings
 from nuntwist.client.state import Watch
 from nuntwist.client.values import Body
 from nuntwist.cluster.shared_log import outages

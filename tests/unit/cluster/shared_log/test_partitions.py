@@ -13,9 +13,9 @@ import pytest
 from msgspec import Raw
 
 from nuntwist.base.addresses import worker_address
-from nuntwist.client.connection import ConnectionSettings
 from nuntwist.client.requests import PendingRequest as Call
 from nuntwist.client.requests import RequestKind
+from nuntwist.client.settings import ConnectionSettings
 from nuntwist.cluster.shared_log.entries import WRITE_SECONDS
 from nuntwist.commit.journal import Staleness
 from nuntwist.testing import PASSWORD, USER
