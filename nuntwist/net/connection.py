@@ -87,7 +87,7 @@ class RateLimiter:
 
 
 @implementer(IPushProducer)
-class ClientConnection:
+class AcceptedConnection:
     """A mixin for a Twisted protocol that makes it the connection of one session.
 
     :ivar session: None until the handshake is complete.

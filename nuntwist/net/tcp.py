@@ -28,7 +28,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from nuntwist.base.addresses import peer_name
-from nuntwist.net.connection import ClientConnection
+from nuntwist.net.connection import AcceptedConnection
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.connection_slots import awaits_admin
 from nuntwist.net.fast_reactor import FastTransport
@@ -65,7 +65,7 @@ COMMAND_TOO_SLOW: Final = b"a command that has begun must end within %d s"
 
 
 @implementer(IHalfCloseableProtocol, IHandshakeListener)
-class TcpProtocol(ClientConnection, Protocol):
+class TcpProtocol(AcceptedConnection, Protocol):
     """One TCP connection."""
 
     factory: Any

@@ -30,7 +30,7 @@ from twisted.python.failure import Failure
 from nuntwist.base.addresses import peer_name
 from nuntwist.net.buffer_memory import peer_of
 from nuntwist.net.busy_response import BUSY_CODE, busy_response, may_come_from_admin
-from nuntwist.net.connection import ClientConnection, is_over_rate
+from nuntwist.net.connection import AcceptedConnection, is_over_rate
 from nuntwist.net.connection_limits import OVERLOADED, ConnectionPolicy
 from nuntwist.net.connection_slots import awaits_admin
 from nuntwist.net.http.heads import FIXED_HEAD_LIMIT, HEAD_TOO_LARGE, MAX_HEAD, has_too_many_parts
@@ -94,7 +94,7 @@ def is_json_path(path: str) -> bool:
     return path.partition("?")[0].endswith(JSON_PATH)
 
 
-class WebSocketProtocol(ClientConnection, InflatingProtocol):  # type: ignore[misc]  # Autobahn's bases differ
+class WebSocketProtocol(AcceptedConnection, InflatingProtocol):  # type: ignore[misc]  # Autobahn's bases differ
     """One WebSocket connection."""
 
     factory: WebSocketFactory

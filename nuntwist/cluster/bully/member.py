@@ -26,7 +26,7 @@ from nuntwist.cluster.bully.election.kinds import BULLY, Unopposed
 from nuntwist.cluster.bully.election.reader import READER
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.hand_over import HandOver
-from nuntwist.cluster.bully.membership.discovery import Connector, Discovery
+from nuntwist.cluster.bully.membership.discovery import Discovery, PeerConnector
 from nuntwist.cluster.bully.membership.members import Hello, Invitation, own_members
 from nuntwist.cluster.bully.membership.peers import BullyPeers
 from nuntwist.cluster.bully.replication.primary import Primary
@@ -75,7 +75,7 @@ class Member:
         kind: IElectionKind,
         clock: IClock,
         rng: random.Random,
-        connector: Connector,
+        connector: PeerConnector,
         restored: RestoredData | None,
     ) -> None:
         replica = parts.replica

@@ -63,7 +63,7 @@ ASK_SECONDS: Final = 0.5
 """Seconds between two requests to join."""
 
 
-class Connector(Protocol):
+class PeerConnector(Protocol):
     """Opens the connections to other nodes, and reports the results of its attempts."""
 
     def connect(self) -> None:
@@ -96,7 +96,7 @@ class Discovery:
         voter: Voter,
         replica: Replica,
         primary: Primary,
-        connector: Connector,
+        connector: PeerConnector,
         set_changed: Callable[[], None],
         restored: RestoredData | None,
     ) -> None:
