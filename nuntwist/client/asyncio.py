@@ -31,7 +31,7 @@ from websockets.uri import WebSocketURI, parse_uri
 
 from nuntwist.client import admin
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import CLOSE_SECONDS, FULL_CODE, ReconnectingSession
+from nuntwist.client.connection import CLOSE_SECONDS, TRY_AGAIN_LATER, ClientConnection
 from nuntwist.client.database import Database, Login, Transport
 from nuntwist.client.errors import Invalid
 from nuntwist.client.files.chunks import ChunkConnection
@@ -86,7 +86,7 @@ class Admin(admin.Admin):
 
 
 class LoopDriver:
-    """Provides the WebSocket and the timers for a ``ReconnectingSession``, using an asyncio event
+    """Provides the WebSocket and the timers for a ``ClientConnection``, using an asyncio event
     loop (by default the running loop).
 
     :raise Invalid: if ``ca_file`` cannot be read or parsed, or the proxy cannot be used.
@@ -101,7 +101,7 @@ class LoopDriver:
         self._socket: _WebSocket | None = None
         self._closing: _WebSocket | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self.connection = ReconnectingSession(settings, self)
+        self.connection = ClientConnection(settings, self)
         self.backend = self.connection
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
@@ -279,12 +279,10 @@ class _WebSocket(asyncio.Protocol):
     :ivar closed: completes when the TCP connection is closed.
     """
 
-    def __init__(
-        self, loop: asyncio.AbstractEventLoop, core: ReconnectingSession, url: str
-    ) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, core: ClientConnection, url: str) -> None:
         self._loop = loop
         self._uri = parse_uri(url)
-        self._core: ReconnectingSession | None = core
+        self._core: ClientConnection | None = core
         self._protocol = ClientProtocol(
             self._uri, extensions=[_Inflation()], max_size=core.settings.max_message_bytes
         )
@@ -322,7 +320,7 @@ class _WebSocket(asyncio.Protocol):
                     self._core.received(message)
         self._flush()
         close = protocol.close_rcvd
-        if self._core is not None and close is not None and close.code == FULL_CODE:
+        if self._core is not None and close is not None and close.code == TRY_AGAIN_LATER:
             self._core.turned_away()
         elif protocol.handshake_exc is not None or protocol.state in (State.CLOSING, State.CLOSED):
             self._lost(self._why_closed())
@@ -356,7 +354,7 @@ class _WebSocket(asyncio.Protocol):
             self._transport.write(data)
 
     def close(self, is_final: bool) -> bool:
-        """Close without notifying the ``ReconnectingSession``; return whether a closing handshake
+        """Close without notifying the ``ClientConnection``; return whether a closing handshake
         began."""
         self._core = None
         if not is_final or self._protocol.state is not State.OPEN:

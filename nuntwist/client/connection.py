@@ -64,30 +64,30 @@ PROBE_TICKS: Final = 7
 request to check that the node is alive."""
 LOST_TICKS: Final = 9
 """After this many ticks without a message, the connection is considered lost."""
-FIRST_DELAY: Final = 0.25
-MAX_DELAY: Final = 15.0
-"""The back-off between connection attempts starts at ``FIRST_DELAY`` seconds, and doubles after
-each failure, up to ``MAX_DELAY``."""
-RESTART_DELAY: Final = 1.0
+FIRST_RETRY_SECONDS: Final = 0.25
+LAST_RETRY_SECONDS: Final = 15.0
+"""The back-off between connection attempts starts at ``FIRST_RETRY_SECONDS``, and doubles after
+each failure, up to ``LAST_RETRY_SECONDS``."""
+RESTART_RETRY_SECONDS: Final = 1.0
 RESTART_ATTEMPTS: Final = 120
 """A node that cannot be reached is usually restarting, and an attempt costs it nothing. So the
-back-off stops at ``RESTART_DELAY`` seconds for this many attempts, which take about a minute."""
+back-off stops at ``RESTART_RETRY_SECONDS`` for this many attempts, which take about a minute."""
 MISSING_SECONDS: Final = 5.0
 """The seconds that are added to the reconnect back-off while the database or its access rules do
 not exist."""
 CLOSE_SECONDS: Final = 1.0
 """How long the client waits for the node to complete the WebSocket closing handshake."""
-FULL_CODE: Final = 4013
+TRY_AGAIN_LATER: Final = 4013
 """The close code with which a full node refuses a WebSocket."""
 NO_ENGINE: Final = "it cannot reach its engine (PostgreSQL or NATS)"
 _logger = logging.getLogger("nuntwist.client")
 
 
 class Host(TokenHost, HttpHost, Protocol):
-    """The I/O and the timers that a :class:`ReconnectingSession` needs from asyncio or Twisted."""
+    """The I/O and the timers that a :class:`ClientConnection` needs from asyncio or Twisted."""
 
     def open(self, url: str) -> None:
-        """Open a WebSocket; report its events to ``ReconnectingSession.opened``, ``received``,
+        """Open a WebSocket; report its events to ``ClientConnection.opened``, ``received``,
         ``lost``."""
 
     def send(self, message: bytes) -> None:
@@ -108,7 +108,7 @@ def _is_refusal(outcome: Body | NuntwistError | None) -> bool:
     return "index" in outcome.data or not isinstance(outcome, TEMPORARY)
 
 
-class ReconnectingSession:
+class ClientConnection:
     """One client session, which continues across reconnects. Use it from one thread only.
 
     :param rng: the random source for the session id and the back-off; by default the system's.
@@ -395,12 +395,12 @@ class ReconnectingSession:
         was_opening = not (self._is_open or self._needs_token)
         self._unreachable += was_opening and not is_reachable
         may_be_restarting = was_opening and self._failures < RESTART_ATTEMPTS
-        limit = RESTART_DELAY if may_be_restarting else MAX_DELAY
+        limit = RESTART_RETRY_SECONDS if may_be_restarting else LAST_RETRY_SECONDS
         self.problem = f"{self._url}: {reason}"
         self._disconnect(is_final=False)
         # Randomise the whole delay (full jitter), so that thousands of clients do not all reconnect
         # at the same moment.
-        longest = min(limit, FIRST_DELAY * 2 ** min(self._failures, 16))
+        longest = min(limit, FIRST_RETRY_SECONDS * 2 ** min(self._failures, 16))
         self._failures += 1
         self._timer.start(least + self._rng.random() * longest, self._open)
         if self.status != "offline" and self._first_reply is None and self.settings.logs:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
 from nuntwist.client.calls.options import Timed
-from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.connection import ClientConnection
 from nuntwist.client.files.chunks import ChunkRequest
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.settings import Status
@@ -16,7 +16,7 @@ from nuntwist.client.waiting import GiveUp, Start
 
 
 class Backend(Protocol):
-    """Runs the requests of one session. ``ReconnectingSession`` is the back end that uses a
+    """Runs the requests of one session. ``ClientConnection`` is the back end that uses a
     network, and documents these members. Only ``seconds``, ``now`` and the attributes are
     thread-safe."""
 
@@ -71,7 +71,7 @@ class Driver(Protocol):
 
     @property
     def backend(self) -> Backend:
-        """The object that runs the requests, such as a ``ReconnectingSession``."""
+        """The object that runs the requests, such as a ``ClientConnection``."""
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
         """Run ``start`` in the back end's thread; return or raise its outcome."""
@@ -88,9 +88,9 @@ class Driver(Protocol):
 
 class NetworkDriver(Driver, Protocol):
     """A ``Driver`` whose requests go to a node over the network, through a
-    ``ReconnectingSession``."""
+    ``ClientConnection``."""
 
-    connection: ReconnectingSession
+    connection: ClientConnection
 
 
 class Caller:

@@ -15,14 +15,14 @@ from nuntwist.client.errors import NuntwistError, Unauthorized, Unavailable
 from nuntwist.client.health import HealthHost, OneShotTimer
 from nuntwist.client.requests import Reply
 
-FETCH_SECONDS: Final = 35.0
+TOKEN_SECONDS: Final = 35.0
 """The timeout of ``get_token``."""
-KEEP_SECONDS: Final = 10.0
+KEEP_TOKEN_SECONDS: Final = 10.0
 """A token that no login has used serves further connection attempts for this time."""
-FIRST_RENEWAL_DELAY: Final = 4.0
-MIN_RENEWAL_DELAY: Final = 2.0
-"""The back-off of a renewal starts at ``FIRST_RENEWAL_DELAY`` seconds, and doubles. Near the expiry
-it shrinks to a quarter of the remaining time, but not below ``MIN_RENEWAL_DELAY``."""
+FIRST_RENEWAL_SECONDS: Final = 4.0
+MIN_RENEWAL_SECONDS: Final = 2.0
+"""The back-off of a renewal starts at ``FIRST_RENEWAL_SECONDS``, and doubles. Near the expiry it
+shrinks to a quarter of the remaining time, but not below ``MIN_RENEWAL_SECONDS``."""
 
 
 class TokenHost(HealthHost, Protocol):
@@ -52,7 +52,7 @@ class TokenSource:
         self._timer = OneShotTimer(self._host.call_later)
         self._expiring: str | None = None  # The token that is being renewed.
         self._expires = 0.0
-        self._back_off = FIRST_RENEWAL_DELAY
+        self._back_off = FIRST_RENEWAL_SECONDS
 
     def fetch(
         self, on_token: Callable[[], None], on_error: Callable[[NuntwistError], None]
@@ -77,7 +77,7 @@ class TokenSource:
         if self._get_token is None or self._has_unused_token():
             on_token()
             return
-        self._after(FETCH_SECONDS, partial(on_error, Unavailable("get_token has not returned")))
+        self._after(TOKEN_SECONDS, partial(on_error, Unavailable("get_token has not returned")))
         self._host.fetch_token(self._get_token, finish)
 
     def take(self) -> str | None:
@@ -89,14 +89,14 @@ class TokenSource:
         """Begin to replace the token of the last login, which expires in that many seconds."""
         self._expiring = self._token
         self._expires = self._host.seconds() + seconds
-        self._back_off = FIRST_RENEWAL_DELAY
+        self._back_off = FIRST_RENEWAL_SECONDS
         self._try_renewal()
 
     def retry_renewal(self, _error: NuntwistError | None = None) -> None:
         """Repeat a failed renewal after a back-off. The token's expiry ends the connection, and so
         the attempts."""
         left = self._expires - self._host.seconds()
-        longest = min(self._back_off, max(MIN_RENEWAL_DELAY, left / 4))
+        longest = min(self._back_off, max(MIN_RENEWAL_SECONDS, left / 4))
         self._back_off *= 2
         self._after(longest * (1 + self._rng.random()) / 2, self._try_renewal)
 
@@ -108,7 +108,7 @@ class TokenSource:
     def _has_unused_token(self) -> bool:
         if self._fetched_at is None:
             return False
-        return abs(self._host.seconds() - self._fetched_at) < KEEP_SECONDS
+        return abs(self._host.seconds() - self._fetched_at) < KEEP_TOKEN_SECONDS
 
     def _try_renewal(self) -> None:
         self.fetch(self._log_in_if_new, self.retry_renewal)

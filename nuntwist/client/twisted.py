@@ -37,7 +37,7 @@ from zope.interface import implementer
 
 from nuntwist.client import admin, database, watches
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import CLOSE_SECONDS, FULL_CODE, ReconnectingSession
+from nuntwist.client.connection import CLOSE_SECONDS, TRY_AGAIN_LATER, ClientConnection
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Invalid
 from nuntwist.client.files.chunks import ChunkConnection
@@ -84,8 +84,8 @@ async def _connect(
     return Database(await database.Database.start(_Driver(settings(), reactor), wait))
 
 
-def new_connection(settings: ConnectionSettings, reactor: Any) -> ReconnectingSession:
-    """Create a ``ReconnectingSession`` on a reactor without starting it. A node uses this to
+def new_connection(settings: ConnectionSettings, reactor: Any) -> ClientConnection:
+    """Create a ``ClientConnection`` on a reactor without starting it. A node uses this to
     replicate with another deployment (a linked site), so the proxy environment variables are
     ignored."""
     return _Driver(settings, reactor, is_direct=True).connection
@@ -215,7 +215,7 @@ class Admin(Wrapper[admin.Admin]):
 
 
 class _Driver:
-    """Provides the WebSocket and the timers for a ``ReconnectingSession``, using a Twisted
+    """Provides the WebSocket and the timers for a ``ClientConnection``, using a Twisted
     reactor."""
 
     def __init__(self, settings: ConnectionSettings, reactor: Any, is_direct: bool = False) -> None:
@@ -228,7 +228,7 @@ class _Driver:
         self._connecting: Deferred[Any] | None = None
         self._health_checks: set[Deferred[Any]] = set()
         self._closed: Deferred[None] | None = None
-        self.connection = ReconnectingSession(settings, self)
+        self.connection = ClientConnection(settings, self)
         self.backend = self.connection
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
@@ -239,7 +239,7 @@ class _Driver:
                 done.callback([outcome])
 
         # Fire in a later reactor iteration, because the callbacks may re-enter the
-        # ``ReconnectingSession``.
+        # ``ClientConnection``.
         cancel = self.connection.wait(start, timeout, partial(self._reactor.callLater, 0, fire))
         (outcome,) = await done
         if isinstance(outcome, Exception):
@@ -275,7 +275,7 @@ class _Driver:
         if ":" in factory.host:
             # Autobahn would write an IPv6 address into the Host header without its brackets.
             factory.host = f"[{factory.host}]"
-        # Disable Autobahn's timeouts, which use the global reactor; ``ReconnectingSession`` has its
+        # Disable Autobahn's timeouts, which use the global reactor; ``ClientConnection`` has its
         # own.
         factory.setProtocolOptions(
             maxMessagePayloadSize=self.connection.settings.max_message_bytes,
@@ -442,9 +442,9 @@ class _WebSocket(WebSocketClientProtocol):
 
     maxMessagePayloadSize: int
 
-    def __init__(self, core: ReconnectingSession) -> None:
+    def __init__(self, core: ClientConnection) -> None:
         super().__init__()
-        self.core: ReconnectingSession | None = core
+        self.core: ClientConnection | None = core
         self.closed: Deferred[None] = Deferred()
 
     def onOpen(self) -> None:
@@ -460,7 +460,7 @@ class _WebSocket(WebSocketClientProtocol):
         why = self.remoteCloseReason or (self.droppedByMe and self.wasNotCleanReason)
         super().connectionLost(reason)
         self.closed.callback(None)
-        if self.core is not None and self.remoteCloseCode == FULL_CODE:
+        if self.core is not None and self.remoteCloseCode == TRY_AGAIN_LATER:
             self.core.turned_away()
         else:
             self.lost(why or _reason(reason))

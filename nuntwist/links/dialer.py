@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import cancel_timer
-from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.connection import ClientConnection
 from nuntwist.client.errors import TEMPORARY, NuntwistError
 from nuntwist.client.settings import ConnectionSettings, Status
 from nuntwist.links.exchange import MAX_IN_FLIGHT, Exchange, LinkParts
@@ -41,11 +41,11 @@ MAX_UNANSWERED: Final = 8 * MAX_IN_FLIGHT
 far below this limit."""
 NOT_OPENED: Final = "its token was sealed with another secret; add the link again"
 
-Dial: TypeAlias = Callable[[ConnectionSettings], ReconnectingSession]
+Dial: TypeAlias = Callable[[ConnectionSettings], ClientConnection]
 """Creates a connection of the Python client on a real or simulated network, without starting it."""
 
 
-def no_network(settings: ConnectionSettings) -> ReconnectingSession:
+def no_network(settings: ConnectionSettings) -> ClientConnection:
     """The :data:`Dial` function of a node that has no network.
 
     :raise NuntwistError: always.
@@ -79,7 +79,7 @@ class Dialer:
         self._dial = dial
         self._urls = deque(status.name.split(","))
         self._token = ""
-        self._connection: ReconnectingSession | None = None
+        self._connection: ClientConnection | None = None
         self._timer: IDelayedCall | None = None
         self._failures = 0  # The failed attempts since the link last worked.
         self._misses = 0  # The quick retries since then; at most QUICK_ATTEMPTS.
@@ -121,7 +121,7 @@ class Dialer:
         else:
             connection.start()
 
-    def _status_changed(self, connection: ReconnectingSession, status: Status) -> None:
+    def _status_changed(self, connection: ClientConnection, status: Status) -> None:
         if status == "online":
             self._begin(connection)
         elif status == "offline":
@@ -130,7 +130,7 @@ class Dialer:
             reason = f"the login as {self.status.user} was refused: {connection.error}"
             self._end(connection, LinkEnded(reason, is_refusal=True))
 
-    def _begin(self, connection: ReconnectingSession) -> None:
+    def _begin(self, connection: ClientConnection) -> None:
         unanswered = 0
 
         def on_response(outcome: Any) -> None:
@@ -155,7 +155,7 @@ class Dialer:
         if event == "link" and self.exchange is not None:
             self.exchange.received(text)
 
-    def _end(self, connection: ReconnectingSession | None, reason: LinkEnded) -> None:
+    def _end(self, connection: ClientConnection | None, reason: LinkEnded) -> None:
         if connection is None or connection is not self._connection:
             return
         exchange = self.exchange

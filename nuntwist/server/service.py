@@ -27,7 +27,7 @@ from nuntwist.base.heap import freeze_heap
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.log_entry import NO_EPOCH
 from nuntwist.base.metrics import NodeInfo
-from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.connection import ClientConnection
 from nuntwist.client.settings import ConnectionSettings
 from nuntwist.client.twisted import new_connection
 from nuntwist.cluster.full_sync import state_file
@@ -450,7 +450,7 @@ class DatabaseService(MultiService):
             return os.urandom(8).hex()
         return ""
 
-    def _dial(self, settings: ConnectionSettings) -> ReconnectingSession:
+    def _dial(self, settings: ConnectionSettings) -> ClientConnection:
         return new_connection(settings, self.reactor)
 
     def _fetch(self, url: str) -> Deferred[bytes]:

@@ -110,13 +110,13 @@ async def test_a_slow_handshake_causes_a_health_check(
 ) -> None:
     is_alive = threading.Event()
     monkeypatch.setattr(client_connection, "SLOW_OPEN_SECONDS", 0.0)
-    monkeypatch.setattr(client_connection.ReconnectingSession, "opened", lambda _: None)
+    monkeypatch.setattr(client_connection.ClientConnection, "opened", lambda _: None)
 
-    def note_alive(core: client_connection.ReconnectingSession, *_: object) -> None:
+    def note_alive(core: client_connection.ClientConnection, *_: object) -> None:
         is_alive.set()
         core.close()
 
-    monkeypatch.setattr(client_connection.ReconnectingSession, "_note_alive", note_alive)
+    monkeypatch.setattr(client_connection.ClientConnection, "_note_alive", note_alive)
 
     async def scenario() -> None:
         with pytest.raises(client.Closed):

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.connection import ClientConnection
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
@@ -60,7 +60,7 @@ class PlainHost:
         self.process, self.received = process, received
         self.place = _place_of(settings.urls[0])
         self.socket: _WebSocket | None = None
-        self.core = ReconnectingSession(settings, self, rng)
+        self.core = ClientConnection(settings, self, rng)
 
     def seconds(self) -> float:
         return self.process.seconds()

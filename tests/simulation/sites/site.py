@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.connection import ClientConnection
 from nuntwist.client.settings import ConnectionSettings
 from nuntwist.config import NodeConfig
 from nuntwist.database.database import StoredDatabase
@@ -48,7 +48,7 @@ class Site:
             if node.running:
                 self.on_step(node)
 
-        def dial(settings: ConnectionSettings) -> ReconnectingSession:
+        def dial(settings: ConnectionSettings) -> ClientConnection:
             return PlainHost(self.network, place, node.process, rng, settings).core
 
         rng = random.Random(self._rng.random())

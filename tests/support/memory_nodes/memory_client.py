@@ -9,7 +9,7 @@ from typing import Any
 from nuntwist import testing
 from nuntwist.client import Admin, Database, admin, database
 from nuntwist.client.blocking import run_blocking
-from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.connection import ClientConnection
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import HealthCheck
 from nuntwist.client.requests import Reply
@@ -34,7 +34,7 @@ class MemoryDriver:
         self._socket: FrameConnection | None = None
         self._http: dict[ChunkConnection, testing.Connection] = {}
         self._actions: list[Callable[[], object]] = []
-        self.connection = ReconnectingSession(settings, self, _rng)
+        self.connection = ClientConnection(settings, self, _rng)
         self.backend = self.connection
 
     def run(self, seconds: float = 0.0) -> None:

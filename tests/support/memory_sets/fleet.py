@@ -9,7 +9,7 @@ from itertools import count
 from typing import Any
 
 from nuntwist.cli.admin import members
-from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.connection import ClientConnection
 from nuntwist.client.settings import ConnectionSettings
 from nuntwist.config import NodeConfig
 from tests.simulation.clients.host import PlainHost, url_of
@@ -44,7 +44,7 @@ class Fleet(QuietSet):
     ) -> SimulatedNode:
         """Put a stopped node with an empty disk at a place, and kill the one that was there."""
 
-        def dial(link: ConnectionSettings) -> ReconnectingSession:
+        def dial(link: ConnectionSettings) -> ClientConnection:
             return PlainHost(self.network, place, node.process, self._rng, link).core
 
         if place in self.nodes and self.nodes[place].running:

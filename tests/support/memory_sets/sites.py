@@ -12,7 +12,7 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.connection import ClientConnection
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import CancellableCall, HealthCheck
 from nuntwist.client.requests import Reply
@@ -176,7 +176,7 @@ class Line:
     def __init__(self, world: World, caller: MemorySite, settings: ConnectionSettings) -> None:
         self._world, self._clock, self.caller = world, world.clock, caller
         self.called: MemorySite | None = None
-        self.core = ReconnectingSession(settings, self, world.rng)
+        self.core = ClientConnection(settings, self, world.rng)
         self._protocol: Any = None
         self._buffer, self._is_open = b"", False
         self._free_at: dict[Callable[[bytes], None], float] = {}

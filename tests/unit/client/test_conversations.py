@@ -23,7 +23,7 @@ import yaml
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock
 
-from nuntwist.client.connection import ReconnectingSession
+from nuntwist.client.connection import ClientConnection
 from nuntwist.client.database import Database
 from nuntwist.client.errors import NuntwistError
 from nuntwist.client.files.chunks import ChunkConnection
@@ -269,7 +269,7 @@ class FakeHost:
 class FakeDriver:
     """Runs the coroutines of a ``Database`` on the fake clock of a ``FakeHost``."""
 
-    def __init__(self, connection: ReconnectingSession, host: FakeHost) -> None:
+    def __init__(self, connection: ClientConnection, host: FakeHost) -> None:
         self.backend = connection
         self.connection, self._host = connection, host
 
@@ -332,7 +332,7 @@ class PythonClient:
             timeout=None,
             on_status=lambda status: self._report("status", "is", status),
         )
-        self._connection = ReconnectingSession(settings, self._host, MidpointRandom())
+        self._connection = ClientConnection(settings, self._host, MidpointRandom())
         self._db = Database(FakeDriver(self._connection, self._host))
         self._connection.start()
 
