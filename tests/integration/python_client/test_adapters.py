@@ -112,10 +112,18 @@ async def test_a_slow_handshake_causes_a_health_check(
     monkeypatch.setattr(client_connection, "SLOW_OPEN_SECONDS", 0.0)
     monkeypatch.setattr(client_connection.ClientConnection, "opened", lambda _: None)
 
-    def note_alive(core: client_connection.ClientConnection, *_: object) -> None:
-        is_alive.set()
-        core.close()
+    connections = []
+    start = client_connection.ClientConnection.start
 
+    def note_start(connection: client_connection.ClientConnection, reply: Any) -> Any:
+        connections.append(connection)
+        return start(connection, reply)
+
+    def note_alive(*_: object) -> None:
+        is_alive.set()
+        connections[0].close()
+
+    monkeypatch.setattr(client_connection.ClientConnection, "start", note_start)
     monkeypatch.setattr(client_connection.ClientConnection, "_note_alive", note_alive)
 
     async def scenario() -> None:
