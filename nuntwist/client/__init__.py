@@ -6,7 +6,8 @@ here imports the server, and only ``twisted`` imports Twisted.
 
 The *core* does no I/O, and runs in one thread. The JavaScript client has the same parts:
 
-- ``connection`` tries the URLs, logs in, detects dead connections, and dispatches messages.
+- ``connection`` logs in, detects dead connections, and dispatches messages.
+- ``connector`` chooses the URL of each attempt to connect, and the back-off after a failure.
 - ``requests`` gives writes sequence numbers, keeps them in order, and retries pending requests.
 - ``presence`` restores the ephemeral keys after a reconnect.
 - ``state`` keeps the watches and their resume tokens, and collects the changes for each watch.

@@ -1,4 +1,4 @@
-"""Keeps a session connected: tries the URLs in turn, logs in, and detects dead connections.
+"""Keeps a session connected: opens WebSockets, logs in, and detects dead connections.
 
     connecting ──login, watches──▶ online ──lost, silent, no primary──▶ offline
                                      ▲                                     │
@@ -19,6 +19,7 @@ from urllib.parse import quote
 
 from msgspec import MsgspecError
 
+from nuntwist.client.connector import Connector
 from nuntwist.client.errors import (
     TEMPORARY,
     Closed,
@@ -35,13 +36,10 @@ from nuntwist.client.errors import (
 from nuntwist.client.files.chunks import ChunkRequest, HttpHost, HttpPool, base_url
 from nuntwist.client.generated_keys import NewKeys
 from nuntwist.client.health import (
-    SLOW_OPEN_SECONDS,
     BalancerWatchdog,
-    HealthCheck,
     OneShotTimer,
     OutageWatchdog,
     ResponseWatchdog,
-    RestartDetector,
 )
 from nuntwist.client.presence import EphemeralKeys
 from nuntwist.client.requests import (
@@ -52,7 +50,7 @@ from nuntwist.client.requests import (
     RequestState,
     concern_of,
 )
-from nuntwist.client.settings import ConnectionSettings, Status, websocket_url
+from nuntwist.client.settings import ConnectionSettings, Status
 from nuntwist.client.state import Subscription, SubscriptionState
 from nuntwist.client.tokens import TokenHost, TokenSource
 from nuntwist.client.values import Body, Envelope, parse
@@ -64,14 +62,6 @@ PROBE_TICKS: Final = 7
 request to check that the node is alive."""
 LOST_TICKS: Final = 9
 """After this many ticks without a message, the connection is considered lost."""
-FIRST_RETRY_SECONDS: Final = 0.25
-LAST_RETRY_SECONDS: Final = 15.0
-"""The back-off between connection attempts starts at ``FIRST_RETRY_SECONDS``, and doubles after
-each failure, up to ``LAST_RETRY_SECONDS``."""
-RESTART_RETRY_SECONDS: Final = 1.0
-RESTART_ATTEMPTS: Final = 120
-"""A node that cannot be reached is usually restarting, and an attempt costs it nothing. So the
-back-off stops at ``RESTART_RETRY_SECONDS`` for this many attempts, which take about a minute."""
 MISSING_SECONDS: Final = 5.0
 """The seconds that are added to the reconnect back-off while the database or its access rules do
 not exist."""
@@ -143,11 +133,7 @@ class ClientConnection:
         self._tokens = TokenSource(
             host, self._rng, settings.token, settings.get_token, self._log_in
         )
-        self._restart = RestartDetector(host, self._skip_back_off)
-        self._url = ""
-        self._attempts = 0  # Counts the attempts to connect, and so selects the next URL.
-        self._failures = 0  # The connections that have failed since the session was last online.
-        self._unreachable = 0  # The consecutive attempts that have opened no WebSocket.
+        self._connector = Connector(host, settings.urls, self._rng, self._skip_back_off)
         self._quiet_ticks = 0  # The ticks since the node last sent anything.
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
         self._needs_token = False  # Whether this attempt to connect has no token yet.
@@ -157,15 +143,13 @@ class ClientConnection:
         self._is_logging_in = False
         self._has_logged_in = False  # Whether a login has ever succeeded.
         self._timer = OneShotTimer(host.call_later)
-        self._slow_open = OneShotTimer(host.call_later)  # Starts the health check.
         self._balancer = BalancerWatchdog(
-            host, websocket_url(settings.urls[0]), self._rng, self._ping, self._redial
+            host, self._connector.addresses[0], self._rng, self._ping, self._redial
         )
         self._watchdog: ResponseWatchdog | BalancerWatchdog = self._balancer
         self._outage: OutageWatchdog | None = None  # Exists while the session is paused.
         # When the retry token was last renewed, or a probe was sent to renew it.
         self._renewed_at = 0.0
-        self._is_alive = False  # Whether the node has passed the health check of this attempt.
         self._pause = OneShotTimer(host.call_later)  # Resumes writes after a rate limit.
         self._first_reply: Reply | None = None
         self._ahead_ms = 0.0  # The time of the node minus that of this machine.
@@ -221,7 +205,7 @@ class ClientConnection:
     @property
     def base_url(self) -> str:
         """The HTTP URL of the current node, without a final slash."""
-        return base_url(websocket_url(self._url))
+        return base_url(self._connector.address)
 
     def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
         """Try once to move a chunk of a file to or from the current node."""
@@ -245,7 +229,7 @@ class ClientConnection:
             stop_tracking()
             return abandon()
 
-        abandon = self._http.send(websocket_url(self._url), request, finish)
+        abandon = self._http.send(self._connector.address, request, finish)
         return give_up
 
     def subscribe(self, subscription: Subscription) -> None:
@@ -286,7 +270,7 @@ class ClientConnection:
         if self._needs_token:
             return Timeout("the call has timed out while the client waits for get_token")
         reason = f" ({self.problem})" if self.problem and self.status != "online" else ""
-        return Timeout(f"no response from {self._url} in time{reason}")
+        return Timeout(f"no response from {self._connector.url} in time{reason}")
 
     @property
     def _can_read(self) -> bool:
@@ -324,10 +308,9 @@ class ClientConnection:
 
     def opened(self) -> None:
         """Called when the WebSocket is open."""
-        self._slow_open.cancel()
+        self._connector.opened()
         self._balancer.opened()
         self._is_open = True
-        self._unreachable = 0
         self._quiet_ticks = 0
         if self._token_error is None:
             self._log_in()
@@ -393,27 +376,21 @@ class ClientConnection:
         if self.error is not None:
             return
         was_opening = not (self._is_open or self._needs_token)
-        self._unreachable += was_opening and not is_reachable
-        may_be_restarting = was_opening and self._failures < RESTART_ATTEMPTS
-        limit = RESTART_RETRY_SECONDS if may_be_restarting else LAST_RETRY_SECONDS
-        self.problem = f"{self._url}: {reason}"
+        self.problem = f"{self._connector.url}: {reason}"
         self._disconnect(is_final=False)
-        # Randomise the whole delay (full jitter), so that thousands of clients do not all reconnect
-        # at the same moment.
-        longest = min(limit, FIRST_RETRY_SECONDS * 2 ** min(self._failures, 16))
-        self._failures += 1
-        self._timer.start(least + self._rng.random() * longest, self._open)
+        delay = self._connector.failed(was_opening=was_opening, is_reachable=is_reachable)
+        self._timer.start(least + delay, self._open)
         if self.status != "offline" and self._first_reply is None and self.settings.logs:
             _logger.warning("no connection to %s; trying again", self.problem)
         self.requests.lost(self.problem)
         self._set_status("offline")
-        if self._unreachable >= len(self.settings.urls):
+        if self._connector.is_each_unreachable:
             self._reply_first(Unavailable(f"cannot reach {self.problem}"))
 
     def turned_away(self) -> None:
         """Called when the node is full. A first connect fails once each URL has been tried."""
         self.lost("the node is full")
-        if self._failures >= len(self.settings.urls):
+        if self._connector.has_each_failed:
             self._reply_first(Unavailable(self.problem))
 
     def _on_response(self, message: Envelope) -> None:
@@ -462,20 +439,21 @@ class ClientConnection:
     def _begin_outage(self, check_seconds: float) -> None:
         """Wait until the node has its engine again, or another node is ready."""
         if self._outage is None:
-            urls = [websocket_url(url) for url in self.settings.urls]
+            connector = self._connector
+            urls = connector.addresses
             # A new connection waits only after each URL was tried, and before its first watch.
-            may_wait = self.status == "online" if self._is_ready else self._failures >= len(urls)
+            may_wait = self.status == "online" if self._is_ready else connector.has_each_failed
             if not may_wait:
                 self.lost(NO_ENGINE)
                 return
-            others = [url for url in urls if url != websocket_url(self._url)]
+            others = [url for url in urls if url != connector.address]
             self._outage = OutageWatchdog(
                 self._host,
                 others or urls,
                 self._rng,
                 lambda url: self._move(urls.index(url), NO_ENGINE),
             )
-            self.problem = f"{self._url}: {NO_ENGINE}"
+            self.problem = f"{self._connector.url}: {NO_ENGINE}"
             if self.settings.logs:
                 _logger.warning("waiting for %s", self.problem)
         self._outage.spread_over(check_seconds)
@@ -508,9 +486,7 @@ class ClientConnection:
     def _open(self) -> None:
         """Get a token, and then open a WebSocket. In the other order, a slow ``get_token`` would
         use up the time that the node allows for the login."""
-        self._restart.stop()
-        urls = self.settings.urls
-        self._url = urls[self._attempts % len(urls)]
+        self._connector.choose_url()
         self._needs_token = True
         self._tokens.fetch(self._dial, self._token_failed)
 
@@ -522,7 +498,7 @@ class ClientConnection:
         self._login_failed(error)
         if self.error is None:
             # The issuer of tokens may be down together with the node, and return with it.
-            self._restart.start(websocket_url(self._url))
+            self._connector.await_restart()
 
     def _skip_back_off(self) -> None:
         self._disconnect(is_final=False)
@@ -531,39 +507,31 @@ class ClientConnection:
     def _dial(self, token_error: NuntwistError | None = None) -> None:
         self._token_error = token_error
         self._needs_token = False
-        urls = [websocket_url(url) for url in self.settings.urls]
+        connector = self._connector
         self._timer.start(TICK_SECONDS, self._tick)
-        if len(urls) == 1:
+        if len(connector.addresses) == 1:
             self._balancer.start()
         else:
-            current = self._attempts % len(urls)
-            self._watchdog = ResponseWatchdog(self._host, urls, current, self._move)
-            self._slow_open.start(SLOW_OPEN_SECONDS, self._check_health)
-        self._attempts += 1
+            self._watchdog = ResponseWatchdog(
+                self._host, connector.addresses, connector.index, self._move
+            )
+        connector.dialed()
         # The node ignores the query string; a proxy can use it to route to a replica set.
         database = quote(self.settings.database, safe="", errors="replace")
-        self._host.open(f"{websocket_url(self._url)}?database={database}")
+        self._host.open(f"{self._connector.address}?database={database}")
 
     def _move(self, index: int, reason: str = "it does not respond") -> None:
-        self._attempts = index
+        self._connector.prefer(index)
         self.lost(f"{reason}, and another node is ready")
 
     def _redial(self) -> None:
         # The watchdog has its own back-off.
-        self._failures = 0
+        self._connector.reset_back_off()
         self.lost("it does not respond, and another node is ready", is_reachable=True)
 
     def _ping(self) -> None:
         if self._is_ready:
             self.state.probe()
-
-    def _check_health(self) -> None:
-        url = websocket_url(self._url)
-        self._host.check_health(url, HealthCheck(url, partial(self._note_alive, self._generation)))
-
-    def _note_alive(self, generation: int, _node: str) -> None:
-        if generation == self._generation:
-            self._is_alive = True
 
     def _tick(self) -> None:
         self._timer.start(TICK_SECONDS, self._tick)
@@ -581,12 +549,9 @@ class ClientConnection:
         client drops the connection."""
         if self._is_ready:
             return LOST_TICKS
-        # A busy node queues handshakes, and each new attempt adds to its load. So the timeout is
-        # short only if the node seems dead and there is another one to try.
-        urls = self.settings.urls
-        if self._is_open or self._is_alive or len(urls) == 1:
+        if self._is_open or not self._connector.should_give_up_soon:
             return PROBE_TICKS
-        return min(PROBE_TICKS, 1 + self._failures // len(urls))
+        return min(PROBE_TICKS, 1 + self._connector.failed_rounds)
 
     def _log_in(self) -> None:
         token = self._tokens.take()
@@ -635,7 +600,7 @@ class ClientConnection:
 
         def check(command: str, outcome: Body | NuntwistError) -> None:
             if isinstance(outcome, NuntwistError):
-                _logger.error("%s has refused `%s`: %s", self._url, command, outcome)
+                _logger.error("%s has refused `%s`: %s", self._connector.url, command, outcome)
 
         for command in self._concerns.values():
             self.requests.ask("command", {"text": command}, partial(check, command))
@@ -674,9 +639,9 @@ class ClientConnection:
         if self._outage is not None:
             return
         self._balancer.online()
-        self._failures = 0
+        self._connector.reset_back_off()
         if self.status == "offline" and self.settings.logs:
-            _logger.info("connected to %s", self._url)
+            _logger.info("connected to %s", self._connector.url)
         self._set_status("online")
         self._reply_first(None)
 
@@ -697,13 +662,11 @@ class ClientConnection:
 
     def _disconnect(self, is_final: bool) -> None:
         self._timer.cancel()
-        self._slow_open.cancel()
+        self._connector.stop()
         self._watchdog.stop()
         self._stop_outage_watchdog()
-        self._restart.stop()
         self._tokens.cancel()
         self._needs_token = False
-        self._is_alive = False
         self._generation += 1
         self._is_open = False
         self._is_ready = False

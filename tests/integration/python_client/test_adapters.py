@@ -23,6 +23,7 @@ from nuntwist import client
 from nuntwist.cli import main
 from nuntwist.client import asyncio as for_asyncio
 from nuntwist.client import connection as client_connection
+from nuntwist.client import connector
 from nuntwist.client import twisted as for_twisted
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until, with_limits
@@ -109,7 +110,7 @@ async def test_a_slow_handshake_causes_a_health_check(
     adapter: Any, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_alive = threading.Event()
-    monkeypatch.setattr(client_connection, "SLOW_OPEN_SECONDS", 0.0)
+    monkeypatch.setattr(connector, "SLOW_OPEN_SECONDS", 0.0)
     monkeypatch.setattr(client_connection.ClientConnection, "opened", lambda _: None)
 
     connections = []
@@ -124,7 +125,7 @@ async def test_a_slow_handshake_causes_a_health_check(
         connections[0].close()
 
     monkeypatch.setattr(client_connection.ClientConnection, "start", note_start)
-    monkeypatch.setattr(client_connection.ClientConnection, "_note_alive", note_alive)
+    monkeypatch.setattr(connector.Connector, "_note_alive", note_alive)
 
     async def scenario() -> None:
         with pytest.raises(client.Closed):
