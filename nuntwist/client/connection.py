@@ -1,10 +1,22 @@
 """Keeps a session connected: opens WebSockets, logs in, and detects dead connections.
 
-    connecting ──login, watches──▶ online ──lost, silent, no primary──▶ offline
-                                     ▲                                     │
-                                     └────── next URL, after a back-off ───┘
+A connection is in one :class:`ConnectionPhase`, which changes as follows::
 
-``refused`` and ``closed`` are final. This module does no I/O; its :class:`Host` does.
+    from             to               when
+    WAITING          PREPARING        the session starts, or a back-off ends (_open)
+    PREPARING        OPENING          there is a token (_dial)
+    OPENING          LOGGING_IN       the WebSocket is open (opened)
+    LOGGING_IN       CATCHING_UP      the login has succeeded (_catch_up)
+    LOGGING_IN       PAUSED_AT_LOGIN  the login has succeeded during an outage (_logged_in)
+    CATCHING_UP      ONLINE           all watches have their responses (_set_online)
+    ONLINE           PAUSED           an outage has begun (_begin_outage)
+    PAUSED           ONLINE           the outage has ended (_end_outage)
+    PAUSED_AT_LOGIN  CATCHING_UP      the outage has ended (_end_outage)
+    any but ENDED    WAITING          an attempt has failed, or the connection is lost (lost)
+    any              ENDED            the session is closed or refused (_end)
+
+The JavaScript client has the same phases and two more, in nuntwist/web/connection.js. This module
+does no I/O; its :class:`Host` does.
 """
 
 from __future__ import annotations
@@ -12,6 +24,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import partial
 from hashlib import sha256
 from typing import Final, Protocol
@@ -71,6 +84,37 @@ TRY_AGAIN_LATER: Final = 4013
 """The close code with which a full node refuses a WebSocket."""
 NO_ENGINE: Final = "it cannot reach its engine (PostgreSQL or NATS)"
 _logger = logging.getLogger("nuntwist.client")
+
+
+class ConnectionPhase(Enum):
+    """How far a session has come with its connection."""
+
+    WAITING = auto()
+    """There is no WebSocket: the session has not started, or it waits for a back-off."""
+    PREPARING = auto()
+    """The next WebSocket waits for ``get_token``."""
+    OPENING = auto()
+    """The WebSocket is not open yet."""
+    LOGGING_IN = auto()
+    """The first login on this WebSocket has no response yet."""
+    PAUSED_AT_LOGIN = auto()
+    """The node cannot reach its engine, and the watches have not been requested."""
+    CATCHING_UP = auto()
+    """Requests are sent, and the watches wait for their responses."""
+    ONLINE = auto()
+    """The status is ``online``."""
+    PAUSED = auto()
+    """The node cannot reach its engine, and keeps the watches meanwhile."""
+    ENDED = auto()
+    """The status is ``refused`` or ``closed``, which is final."""
+
+
+_LOGGED_IN_PHASES: Final = (
+    ConnectionPhase.ONLINE,
+    ConnectionPhase.CATCHING_UP,
+    ConnectionPhase.PAUSED,
+    ConnectionPhase.PAUSED_AT_LOGIN,
+)
 
 
 class Host(TokenHost, HttpHost, Protocol):
@@ -136,11 +180,9 @@ class ClientConnection:
         self._connector = Connector(host, settings.urls, self._rng, self._skip_back_off)
         self._quiet_ticks = 0  # The ticks since the node last sent anything.
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
-        self._needs_token = False  # Whether this attempt to connect has no token yet.
+        self._phase = ConnectionPhase.WAITING
         self._token_error: NuntwistError | None = None  # Replaces the login of this attempt.
-        self._is_open = False  # Whether the WebSocket is open.
-        self._is_ready = False  # Whether a login has succeeded on this WebSocket.
-        self._is_logging_in = False
+        self._is_logging_in = False  # Whether a login is in flight, which may be a renewal.
         self._has_logged_in = False  # Whether a login has ever succeeded.
         self._timer = OneShotTimer(host.call_later)
         self._balancer = BalancerWatchdog(
@@ -267,10 +309,15 @@ class ClientConnection:
     def _timeout(self) -> Timeout:
         if self.requests.is_paused and self._is_ready:
             return Timeout("the call has timed out while the writes wait for a rate limit")
-        if self._needs_token:
+        if self._phase is ConnectionPhase.PREPARING:
             return Timeout("the call has timed out while the client waits for get_token")
         reason = f" ({self.problem})" if self.problem and self.status != "online" else ""
         return Timeout(f"no response from {self._connector.url} in time{reason}")
+
+    @property
+    def _is_ready(self) -> bool:
+        """Whether a login has succeeded on this WebSocket."""
+        return self._phase in _LOGGED_IN_PHASES
 
     @property
     def _can_read(self) -> bool:
@@ -310,7 +357,7 @@ class ClientConnection:
         """Called when the WebSocket is open."""
         self._connector.opened()
         self._balancer.opened()
-        self._is_open = True
+        self._phase = ConnectionPhase.LOGGING_IN
         self._quiet_ticks = 0
         if self._token_error is None:
             self._log_in()
@@ -375,7 +422,7 @@ class ClientConnection:
         """
         if self.error is not None:
             return
-        was_opening = not (self._is_open or self._needs_token)
+        was_opening = self._phase in (ConnectionPhase.WAITING, ConnectionPhase.OPENING)
         self.problem = f"{self._connector.url}: {reason}"
         self._disconnect(is_final=False)
         delay = self._connector.failed(was_opening=was_opening, is_reachable=is_reachable)
@@ -442,8 +489,10 @@ class ClientConnection:
             connector = self._connector
             urls = connector.addresses
             # A new connection waits only after each URL was tried, and before its first watch.
-            may_wait = self.status == "online" if self._is_ready else connector.has_each_failed
-            if not may_wait:
+            is_new = self._phase is ConnectionPhase.LOGGING_IN
+            if self._phase is ConnectionPhase.ONLINE:
+                self._phase = ConnectionPhase.PAUSED
+            elif not (is_new and connector.has_each_failed):
                 self.lost(NO_ENGINE)
                 return
             others = [url for url in urls if url != connector.address]
@@ -464,12 +513,13 @@ class ClientConnection:
             return
         self._stop_outage_watchdog()
         self.requests.make_backlog()
-        if self.state.is_connected:
+        if self._phase is ConnectionPhase.PAUSED:
+            self._phase = ConnectionPhase.ONLINE
             self.presence.reconnected()
             self._send_waiting()
             self.state.retry_refused()
             self._set_online()
-        elif self._is_ready:
+        elif self._phase is ConnectionPhase.PAUSED_AT_LOGIN:
             self._catch_up()
 
     def _stop_outage_watchdog(self) -> None:
@@ -487,7 +537,7 @@ class ClientConnection:
         """Get a token, and then open a WebSocket. In the other order, a slow ``get_token`` would
         use up the time that the node allows for the login."""
         self._connector.choose_url()
-        self._needs_token = True
+        self._phase = ConnectionPhase.PREPARING
         self._tokens.fetch(self._dial, self._token_failed)
 
     def _token_failed(self, error: NuntwistError) -> None:
@@ -506,7 +556,7 @@ class ClientConnection:
 
     def _dial(self, token_error: NuntwistError | None = None) -> None:
         self._token_error = token_error
-        self._needs_token = False
+        self._phase = ConnectionPhase.OPENING
         connector = self._connector
         self._timer.start(TICK_SECONDS, self._tick)
         if len(connector.addresses) == 1:
@@ -549,7 +599,7 @@ class ClientConnection:
         client drops the connection."""
         if self._is_ready:
             return LOST_TICKS
-        if self._is_open or not self._connector.should_give_up_soon:
+        if self._phase is ConnectionPhase.LOGGING_IN or not self._connector.should_give_up_soon:
             return PROBE_TICKS
         return min(PROBE_TICKS, 1 + self._connector.failed_rounds)
 
@@ -590,10 +640,11 @@ class ClientConnection:
         self._renewed_at = self._host.seconds()
         if self._is_ready:
             return
-        self._is_ready = True
         self._restore_concerns()
         if self._outage is None:
             self._catch_up()
+        else:
+            self._phase = ConnectionPhase.PAUSED_AT_LOGIN
 
     def _restore_concerns(self) -> None:
         """Set the concerns on a new connection. The node runs the retried calls after them."""
@@ -606,6 +657,7 @@ class ClientConnection:
             self.requests.ask("command", {"text": command}, partial(check, command))
 
     def _catch_up(self) -> None:
+        self._phase = ConnectionPhase.CATCHING_UP
         # Send queued writes before resuming watches, so that their first results include them.
         self.presence.reconnected()
         self._send_waiting()
@@ -636,8 +688,9 @@ class ClientConnection:
             self._end("refused", error)
 
     def _set_online(self) -> None:
-        if self._outage is not None:
+        if self._phase not in (ConnectionPhase.CATCHING_UP, ConnectionPhase.ONLINE):
             return
+        self._phase = ConnectionPhase.ONLINE
         self._balancer.online()
         self._connector.reset_back_off()
         if self.status == "offline" and self.settings.logs:
@@ -666,10 +719,8 @@ class ClientConnection:
         self._watchdog.stop()
         self._stop_outage_watchdog()
         self._tokens.cancel()
-        self._needs_token = False
         self._generation += 1
-        self._is_open = False
-        self._is_ready = False
+        self._phase = ConnectionPhase.ENDED if is_final else ConnectionPhase.WAITING
         self._is_logging_in = False
         self._quiet_ticks = 0
         self.state.lost()
