@@ -32,7 +32,7 @@ from urllib.parse import quote
 
 from msgspec import MsgspecError
 
-from nuntwist.client.connector import Connector
+from nuntwist.client.connector import LAST_RETRY_SECONDS, Connector
 from nuntwist.client.errors import (
     TEMPORARY,
     Closed,
@@ -82,6 +82,7 @@ CLOSE_SECONDS: Final = 1.0
 """How long the client waits for the node to complete the WebSocket closing handshake."""
 TRY_AGAIN_LATER: Final = 4013
 """The close code with which a full node refuses a WebSocket."""
+NODE_FULL: Final = "the node is full"
 NO_ENGINE: Final = "it cannot reach its engine (PostgreSQL or NATS)"
 _logger = logging.getLogger("nuntwist.client")
 
@@ -423,22 +424,30 @@ class ClientConnection:
         if self.error is not None:
             return
         was_opening = self._phase in (ConnectionPhase.WAITING, ConnectionPhase.OPENING)
-        self.problem = f"{self._connector.url}: {reason}"
-        self._disconnect(is_final=False)
-        delay = self._connector.failed(was_opening=was_opening, is_reachable=is_reachable)
-        self._timer.start(least + delay, self._open)
-        if self.status != "offline" and self._first_reply is None and self.settings.logs:
-            _logger.warning("no connection to %s; trying again", self.problem)
-        self.requests.lost(self.problem)
-        self._set_status("offline")
+        back_off = self._connector.failed(was_opening=was_opening, is_reachable=is_reachable)
+        self._reconnect(reason, least + back_off)
         if self._connector.is_each_unreachable:
             self._reply_first(Unavailable(f"cannot reach {self.problem}"))
 
     def turned_away(self) -> None:
-        """Called when the node is full. A first connect fails once each URL has been tried."""
-        self.lost("the node is full")
+        """Called when the node has closed the WebSocket with the code ``TRY_AGAIN_LATER``."""
+        if self.error is None:
+            self._reconnect(NODE_FULL, self._connector.refused())
+            self._report_full_node()
+
+    def _report_full_node(self) -> None:
+        """Fail a first connect once each URL has been tried."""
         if self._connector.has_each_failed:
             self._reply_first(Unavailable(self.problem))
+
+    def _reconnect(self, reason: str, seconds: float) -> None:
+        self.problem = f"{self._connector.url}: {reason}"
+        self._disconnect(is_final=False)
+        self._timer.start(seconds, self._open)
+        if self.status != "offline" and self._first_reply is None and self.settings.logs:
+            _logger.warning("no connection to %s; trying again", self.problem)
+        self.requests.lost(self.problem)
+        self._set_status("offline")
 
     def _on_response(self, message: Envelope) -> None:
         outcome: Body | NuntwistError | None = message.result
@@ -678,12 +687,15 @@ class ClientConnection:
         # return a valid token.
         may_retry = self._first_reply is None
         needs_rules = self.settings.get_token is None and error.data.get("reason") == "no_rules"
+        # The operator may raise a limit long before the time that the node has named.
+        least = min(error.data.get("retry_after_ms", 0) / 1000, LAST_RETRY_SECONDS)
         if may_retry and (isinstance(error, NotFound) or needs_rules):
             self.lost(str(error), least=MISSING_SECONDS)
         elif error.data.get("reason") == "node_full":
-            self.turned_away()
+            self.lost(NODE_FULL, least)
+            self._report_full_node()
         elif isinstance(error, TEMPORARY) or (may_retry and self.settings.get_token is not None):
-            self.lost(str(error), error.data.get("retry_after_ms", 0) / 1000)
+            self.lost(str(error), least)
         else:
             self._end("refused", error)
 

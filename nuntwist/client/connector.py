@@ -23,6 +23,8 @@ FIRST_RETRY_SECONDS: Final = 0.25
 LAST_RETRY_SECONDS: Final = 15.0
 """The back-off between connection attempts starts at ``FIRST_RETRY_SECONDS``, and doubles after
 each failure, up to ``LAST_RETRY_SECONDS``."""
+LAST_BUSY_RETRY_SECONDS: Final = 60.0
+"""The longest back-off at a full or busy node, which could spend all its time on refusals."""
 RESTART_RETRY_SECONDS: Final = 1.0
 RESTART_ATTEMPTS: Final = 120
 """A node that cannot be reached is usually restarting, and an attempt costs it nothing. So the
@@ -52,6 +54,7 @@ class Connector:
         self.index = 0
         self._next_index = 0
         self._failures = 0  # The connections that have failed since the session was last online.
+        self._refusals = 0  # Those of them that a full node has refused.
         self._unreachable = 0  # The consecutive attempts that have opened no WebSocket.
         self._is_alive = False  # Whether the node has passed the health check of this attempt.
         self._generation = 0  # Incremented whenever an attempt ends.
@@ -125,9 +128,16 @@ class Connector:
         limit = RESTART_RETRY_SECONDS if may_be_restarting else LAST_RETRY_SECONDS
         return self._back_off(limit)
 
+    def refused(self) -> float:
+        """Count a WebSocket that a full node has refused, and return the back-off in seconds. A
+        refusal doubles the back-off twice, so that a crowd backs off sooner."""
+        self._refusals += 1
+        return self._back_off(LAST_BUSY_RETRY_SECONDS)
+
     def reset_back_off(self) -> None:
         """Forget the failures so far."""
         self._failures = 0
+        self._refusals = 0
 
     def stop(self) -> None:
         """End the health checks of this attempt, and ignore those in flight."""
@@ -137,7 +147,8 @@ class Connector:
         self._generation += 1
 
     def _back_off(self, limit: float) -> float:
-        longest: float = min(limit, FIRST_RETRY_SECONDS * 2 ** min(self._failures, 16))
+        doublings = min(self._failures + self._refusals, 16)
+        longest: float = min(limit, FIRST_RETRY_SECONDS * 2**doublings)
         self._failures += 1
         # Randomise the whole delay (full jitter), so that thousands of clients do not all reconnect
         # at the same moment.

@@ -93,6 +93,10 @@ const actions = {
     Object.assign(socket, { isOpen: false, isClosed: true });
     socket.onclose();
   },
+  busy() {
+    Object.assign(socket, { isOpen: false, isClosed: true });
+    socket.onclose({ code: 4013 });
+  },
   receive: (message) => socket.onmessage({ data: JSON.stringify(message) }),
   healthy: () => resolveProbe({ status: 200 }),
   http: (target, status, node) =>

@@ -120,7 +120,7 @@ class Play:
             case ["stop", name]:
                 self._pending.discard(name)
                 self._act("stop", name)
-            case ["close" | "accept" | "cut" | "garbage" | "healthy" as action]:
+            case ["close" | "accept" | "cut" | "busy" | "garbage" | "healthy" as action]:
                 self._act(action)
             case ["wait" | "sleep" as action, seconds]:
                 self._act(action, float(seconds))
@@ -388,6 +388,10 @@ class PythonClient:
     def cut(self) -> None:
         self._host.has_socket = self._host.is_open = False
         self._connection.lost("it was cut")
+
+    def busy(self) -> None:
+        self._host.has_socket = self._host.is_open = False
+        self._connection.turned_away()
 
     def receive(self, message: object) -> None:
         self._connection.received(json.dumps(message).encode())
