@@ -337,6 +337,7 @@ class ClientConnection:
         if self._can_write:
             self.presence.renew()
             self.requests.send_waiting()
+            self.state.retry_forbidden()
         elif self._can_read:
             self.requests.send_reads()
 

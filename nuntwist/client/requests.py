@@ -203,6 +203,8 @@ class Requests:
         self._last_id = 0
         self._last_number = 0
         self._last_place = 0
+        self._write_places: set[int] = set()  # The places of the pending writes.
+        self._settled_place = 0  # No pending write has this place or an earlier one.
 
     def __iter__(self) -> Iterator[PendingRequest]:
         yield from self._sent.values()
@@ -215,6 +217,21 @@ class Requests:
         return next(
             (request.is_backlog for request in latest if request.kind is RequestKind.WRITE), False
         )
+
+    @property
+    def barrier(self) -> int | None:
+        """A place that is behind all pending writes and before all later ones; None if no write is
+        pending."""
+        return self._last_place if self._write_places else None
+
+    def settled_place(self) -> int:
+        """Return the last place up to which all writes have an outcome or were withdrawn. A call
+        takes a step for each place that has settled since the previous call."""
+        while self._settled_place < self._last_place:
+            if self._settled_place + 1 in self._write_places:
+                break
+            self._settled_place += 1
+        return self._settled_place
 
     def add(self, request: PendingRequest) -> None:
         """Append a request to the queue, or fail it if the queue is full."""
@@ -229,6 +246,8 @@ class Requests:
             # Reserve a place for each part.
             self._last_place += len(request.params["operations"])
         self._waiting[request] = None
+        if request.kind is RequestKind.WRITE:
+            self._write_places.add(request.place)
         if request.may_skip_pause:
             self._skipping[request] = None
 
@@ -314,11 +333,18 @@ class Requests:
         self._waiting.pop(request, None)
         self._skipping.pop(request, None)
 
+    def _remove(self, request: PendingRequest) -> None:
+        """Stop counting a request as pending."""
+        self._dequeue(request)
+        self._write_places.discard(request.place)
+
     def _requeue(self, requests: list[PendingRequest]) -> None:
         """Put requests that were sent back into the queue, in their original order."""
         for request in requests:
             request.state = RequestState.QUEUED
             request.id = 0
+            if request.kind is RequestKind.WRITE:
+                self._write_places.add(request.place)
         last = max((request.place for request in requests), default=0)
         earlier = takewhile(lambda waiting: waiting.place < last, self._waiting)
         for request in sorted({*requests, *earlier}, key=lambda queued: -queued.place):
@@ -377,7 +403,7 @@ class Requests:
         return True
 
     def _refuse(self, request: PendingRequest, error: NuntwistError) -> bool:
-        self._dequeue(request)
+        self._remove(request)
         if request.may_be_done:
             error = OutcomeUnknown(f"the write may have been done, and cannot be retried: {error}")
         elif self.split(request):
@@ -405,7 +431,7 @@ class Requests:
         """Remove and return the request with an id; None if it was withdrawn."""
         request = self._sent.pop(request_id or 0, None)
         if request is not None:
-            self._dequeue(request)
+            self._remove(request)
             self._numbers.pop(request.once, None)
             if request.once:
                 self._max_in_flight = min(MAX_IN_FLIGHT, self._max_in_flight + 1)
@@ -443,7 +469,7 @@ class Requests:
         """Abandon a request. Its ``reply`` is not called, and it is not sent again."""
         for part in request.parts:
             self.withdraw(part)
-        self._dequeue(request)
+        self._remove(request)
         self.take(request.id)
 
     def not_done(self, request_id: int | None) -> None:
@@ -498,6 +524,7 @@ class Requests:
         self._skipping = {}
         self._sent = {}
         self._numbers = {}
+        self._write_places = set()
         # For a write that was already sent, ``error`` would wrongly imply that it was not applied.
         unknown = OutcomeUnknown(f"the write may have been done before the refusal: {error}")
         for request in failed:

@@ -6,12 +6,16 @@ a subscription always holds the data as of its position, from which it can resum
 
 A subscription collects changes until its reader consumes them. It keeps only the latest value of
 each key, so a slow reader skips values and costs no more memory than the keys that it watches.
+
+A ``watch`` request does not wait for the queued writes, although one of them may grant the right to
+watch. So a subscription that is forbidden is requested once more, when the writes have settled that
+were pending at its first request.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import Counter, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
@@ -19,7 +23,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Raw, json, structs
 
-from nuntwist.client.errors import TEMPORARY, NuntwistError, RateLimited, TooLarge
+from nuntwist.client.errors import TEMPORARY, Forbidden, NuntwistError, RateLimited, TooLarge
 from nuntwist.client.requests import Requests
 from nuntwist.client.values import MISSING, Body, KeyValue, Move, matches
 
@@ -284,6 +288,9 @@ class SubscriptionState:
         self._changes: dict[str, KeyValue] = {}
         self._moves: list[Move] = []
         self._refused: dict[Subscription, None] = {}
+        # The forbidden subscriptions that wait for writes, each with its ``Requests.barrier``.
+        self._forbidden: OrderedDict[Subscription, int] = OrderedDict()
+        self._retried: set[Subscription] = set()  # Those that have waited on this connection.
 
     def __iter__(self) -> Iterator[Subscription]:
         subscriptions = list(chain.from_iterable(self._by_pattern.values()))
@@ -304,6 +311,8 @@ class SubscriptionState:
             return
         subscription.error = error
         self._refused.pop(subscription, None)
+        self._forbidden.pop(subscription, None)
+        self._retried.discard(subscription)
         self._suspend(subscription)
         pattern = subscription.pattern
         query = subscription.query
@@ -353,12 +362,25 @@ class SubscriptionState:
         for subscription in refused:
             self._request(subscription)
 
+    def retry_forbidden(self) -> None:
+        """Request the forbidden subscriptions whose writes have settled."""
+        settled_place = self._requests.settled_place()
+        while self._forbidden:
+            subscription, barrier = next(iter(self._forbidden.items()))
+            if barrier > settled_place:
+                return
+            del self._forbidden[subscription]
+            self._retried.add(subscription)
+            self._request(subscription)
+
     def lost(self) -> None:
         """Handle a lost connection: suspend all subscriptions, and discard the changes received
         since the last resume token. The node sends them again when the watches resume."""
         self.is_connected = False
         self._asking = 0
         self._refused = {}
+        self._forbidden.clear()
+        self._retried.clear()
         self._changes = {}
         self._moves = []
         for subscription in self:
@@ -402,12 +424,14 @@ class SubscriptionState:
         if subscriptions:
             params["since"] = since
         self._asking += 1
-        self._requests.ask("watch", params, partial(self._on_response, subscriptions, then))
+        reply = partial(self._on_response, subscriptions, then, self._requests.barrier)
+        self._requests.ask("watch", params, reply)
 
     def _on_response(
         self,
         subscriptions: list[Subscription],
         then: Subscription | None,
+        barrier: int | None,
         outcome: Body | NuntwistError,
     ) -> None:
         self._asking -= 1
@@ -428,7 +452,12 @@ class SubscriptionState:
                 self._refused[then] = None
             self._leave(str(outcome))
         elif len(subscriptions) == 1:
-            self.end(subscriptions[0], outcome)
+            for subscription in wanted:
+                may_retry = isinstance(outcome, Forbidden) and subscription not in self._retried
+                if may_retry and barrier is not None:
+                    self._forbidden[subscription] = barrier
+                else:
+                    self.end(subscription, outcome)
         else:
             # The error does not say which pattern was refused, so request each separately.
             for subscription in wanted:
