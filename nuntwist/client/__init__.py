@@ -8,6 +8,7 @@ The *core* does no I/O, and runs in one thread. The JavaScript client has the sa
 
 - ``connection`` logs in, detects dead connections, and dispatches messages.
 - ``connector`` chooses the URL of each attempt to connect, and the back-off after a failure.
+- ``node_clock`` estimates the time of the node.
 - ``requests`` gives writes sequence numbers, keeps them in order, and retries pending requests.
 - ``presence`` restores the ephemeral keys after a reconnect.
 - ``state`` keeps the watches and their resume tokens, and collects the changes for each watch.

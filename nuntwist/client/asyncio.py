@@ -141,6 +141,9 @@ class LoopDriver:
     def seconds(self) -> float:
         return time.time()
 
+    def steady_seconds(self) -> float:
+        return time.monotonic()
+
     def call_later(self, seconds: float, function: Callable[[], object]) -> asyncio.TimerHandle:
         return self._loop.call_later(seconds, function)
 

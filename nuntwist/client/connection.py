@@ -54,6 +54,7 @@ from nuntwist.client.health import (
     OutageWatchdog,
     ResponseWatchdog,
 )
+from nuntwist.client.node_clock import NodeClock
 from nuntwist.client.presence import EphemeralKeys
 from nuntwist.client.requests import (
     PendingRequest,
@@ -171,8 +172,9 @@ class ClientConnection:
         self.anonymous_token: str | None = None
         self.error: NuntwistError | None = None
         self.problem = ""
-        self.requests = Requests(self._send, host.seconds)
-        self.presence = EphemeralKeys(self.requests, host.seconds)
+        self._clock = NodeClock(host.seconds, host.steady_seconds)
+        self.requests = Requests(self._send, self._clock.longest_seconds)
+        self.presence = EphemeralKeys(self.requests, self._clock.elapsed_seconds)
         self.state = SubscriptionState(self.requests, self._watch_refused, self._set_online)
         self._http = HttpPool(host)
         self._tokens = TokenSource(
@@ -183,7 +185,9 @@ class ClientConnection:
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
         self._phase = ConnectionPhase.WAITING
         self._token_error: NuntwistError | None = None  # Replaces the login of this attempt.
-        self._is_logging_in = False  # Whether a login is in flight, which may be a renewal.
+        self._logins_in_flight = 0
+        self._accepted_token: str | None = None  # The token that repeats the last login.
+        self._has_asked_time = False  # Whether that login is being repeated, or was in vain.
         self._has_logged_in = False  # Whether a login has ever succeeded.
         self._timer = OneShotTimer(host.call_later)
         self._balancer = BalancerWatchdog(
@@ -195,7 +199,6 @@ class ClientConnection:
         self._renewed_at = 0.0
         self._pause = OneShotTimer(host.call_later)  # Resumes writes after a rate limit.
         self._first_reply: Reply | None = None
-        self._ahead_ms = 0.0  # The time of the node minus that of this machine.
         self._new_keys = NewKeys(self.now, self._rng)
         self._concerns: dict[str, str] = {}  # The latest accepted command for each concern.
 
@@ -288,12 +291,12 @@ class ClientConnection:
         self.state.end(subscription, Closed("the stream was closed"))
 
     def seconds(self) -> float:
-        """Return the wall time. Any thread may call this."""
-        return self._host.seconds()
+        """Return the time of the steady clock, for timeouts. Any thread may call this."""
+        return self._host.steady_seconds()
 
     def now(self) -> int:
         """Estimate the time on the node's clock, in milliseconds since 1970."""
-        return int(self._host.seconds() * 1000 + self._ahead_ms)
+        return self._clock.now()
 
     def new_key(self, prefix: str) -> str:
         """Generate a key that sorts by the node's time."""
@@ -323,7 +326,7 @@ class ClientConnection:
     @property
     def _can_read(self) -> bool:
         # Hold requests back during a login, because the new token may belong to another user.
-        return self._is_ready and not self._is_logging_in
+        return self._is_ready and not self._logins_in_flight
 
     @property
     def _can_write(self) -> bool:
@@ -334,6 +337,7 @@ class ClientConnection:
         self._host.send(message)
 
     def _send_waiting(self) -> None:
+        self._check_clock()
         if self._can_write:
             self.presence.renew()
             self.requests.send_waiting()
@@ -381,6 +385,8 @@ class ClientConnection:
         elif message.method == "changes":
             self._renew_retry_token(body.position)
             self.state.changed(body)
+            # Twisted delays the next tick if the wall clock was set back.
+            self._check_clock()
         elif message.method == "message":
             self._probe_for_position()
             self.state.heard(body)
@@ -405,12 +411,12 @@ class ClientConnection:
         if database_stamp and "-" in position:
             index = position.split("-")[1]
             self.requests.retry_token = f"{index}-{database_stamp}"
-            self._renewed_at = self._host.seconds()
+            self._renewed_at = self._host.steady_seconds()
 
     def _probe_for_position(self) -> None:
         """Send a probe if the retry token is old. Published messages have no position, and keep the
         timer from sending a probe."""
-        now = self._host.seconds()
+        now = self._host.steady_seconds()
         if self.requests.retry_token and now > self._renewed_at + PROBE_TICKS * TICK_SECONDS:
             self._renewed_at = now
             self.state.probe()
@@ -615,23 +621,40 @@ class ClientConnection:
 
     def _log_in(self) -> None:
         token = self._tokens.take()
-        params = {"database": self.settings.database, "session": self._session}
         # Prefer the latest anonymous token: the node reissues it when the database token changes.
         if self.anonymous_token and (not token or self.settings.get_token is None):
             token = self.anonymous_token
+        self._send_login(token, self._login_failed)
+
+    def _check_clock(self) -> None:
+        """Get the node's time again if the clocks of the device have diverged. Only a login returns
+        it, so repeat the last one, which keeps the watches and the ephemeral keys."""
+        # The sessions that accept any node are those of links and admins, which need no time.
+        may_ask = self._can_write and self.settings.needs_current and not self._has_asked_time
+        if may_ask and self._clock.has_diverged:
+            self._has_asked_time = True
+            self._send_login(self._accepted_token, lambda _error: None)
+
+    def _send_login(self, token: str | None, on_error: Callable[[NuntwistError], None]) -> None:
+        params = {"database": self.settings.database, "session": self._session}
         if token:
             params["token"] = token
         if self.settings.user:
             params["user"] = self.settings.user
         if self.settings.needs_current:
             params["client"] = "pause"
-        self._is_logging_in = True
-        self.requests.ask("login", params, self._logged_in)
+        self._logins_in_flight += 1
+        self.requests.ask("login", params, partial(self._logged_in, token, on_error))
 
-    def _logged_in(self, outcome: Body | NuntwistError) -> None:
-        self._is_logging_in = False
+    def _logged_in(
+        self,
+        token: str | None,
+        on_error: Callable[[NuntwistError], None],
+        outcome: Body | NuntwistError,
+    ) -> None:
+        self._logins_in_flight -= 1
         if isinstance(outcome, NuntwistError):
-            self._login_failed(outcome)
+            on_error(outcome)
             return
         if self._has_logged_in and outcome.user != self.user:
             self._end("refused", Unauthorized("the token belongs to another user: connect again"))
@@ -642,12 +665,14 @@ class ClientConnection:
         self.user = outcome.user
         self.roles = outcome.roles or ()
         self.anonymous_token = outcome.token or self.anonymous_token
-        self._ahead_ms = outcome.time - self._host.seconds() * 1000
+        self._accepted_token = outcome.token or token
+        self._clock.logged_in(outcome.time)
+        self._has_asked_time = False
         self.requests.message_limit = outcome.message_limit or None
         self.requests.is_visitor = outcome.rights == "rules"
         self.requests.may_combine = not (self.requests.is_visitor or outcome.single_writes)
         self.requests.retry_token = outcome.retry_token
-        self._renewed_at = self._host.seconds()
+        self._renewed_at = self._host.steady_seconds()
         if self._is_ready:
             return
         self._restore_concerns()
@@ -734,7 +759,8 @@ class ClientConnection:
         self._tokens.cancel()
         self._generation += 1
         self._phase = ConnectionPhase.ENDED if is_final else ConnectionPhase.WAITING
-        self._is_logging_in = False
+        self._logins_in_flight = 0
+        self._clock.lost()
         self._quiet_ticks = 0
         self.state.lost()
         self._http.close()

@@ -45,7 +45,7 @@ class Backend(Protocol):
         """The HTTP URL of the current node, without a final slash; empty inside a node."""
 
     def seconds(self) -> float:
-        """Return the wall time."""
+        """Read the clock by which timeouts are measured."""
 
     def now(self) -> int:
         """Return the time on the node's clock, in milliseconds since 1970."""

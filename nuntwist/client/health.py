@@ -132,7 +132,10 @@ class HealthHost(Protocol):
     """The I/O and the timers that a watchdog needs from asyncio or Twisted."""
 
     def seconds(self) -> float:
-        """Return the wall time."""
+        """Return the wall time. Any thread may call this."""
+
+    def steady_seconds(self) -> float:
+        """Return the time of a monotonic clock. Any thread may call this."""
 
     def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         """Call a function after some time."""
@@ -274,13 +277,13 @@ class BalancerWatchdog:
         self._is_running = True
         self._node = ""
         self._in_flight = 0
-        self._opening_since = self._host.seconds()
+        self._opening_since = self._host.steady_seconds()
         self._restart()
 
     def opened(self) -> None:
         """Record that the WebSocket is open."""
         if self._opening_since is not None:
-            duration = self._host.seconds() - self._opening_since
+            duration = self._host.steady_seconds() - self._opening_since
             self._open_seconds = min(SLOW_OPEN_SECONDS, max(MIN_OPEN_SECONDS, 2 * duration))
         self._opening_since = None
         self._restart()

@@ -20,7 +20,7 @@ class _EphemeralKey:
     """An ephemeral key.
 
     :ivar value: the value that this session last wrote; ``MISSING`` if it is not fully known.
-    :ivar until: the wall time at which it expires; None if it has no TTL.
+    :ivar until: the time at which it expires; None if it has no TTL.
     """
 
     value: Raw
@@ -30,7 +30,7 @@ class _EphemeralKey:
 class EphemeralKeys:
     """Tracks a session's ephemeral keys, so that they can be set again after a reconnect.
 
-    :param seconds: returns the wall time.
+    :param seconds: the clock for the TTLs, which must include the time that the device has slept.
     """
 
     def __init__(self, requests: Requests, seconds: Callable[[], float]) -> None:

@@ -177,7 +177,7 @@ class Requests:
     """The pending requests of a session.
 
     :param send: sends a message on the present connection.
-    :param seconds: returns the wall time.
+    :param seconds: the clock for the age of a retried write, which must not be underestimated.
     :ivar message_limit: the node's maximum message size in bytes; None before the first login.
     :ivar is_visitor: whether the latest login was that of a visitor under access rules.
     :ivar may_combine: whether that login allows combined requests.

@@ -88,14 +88,14 @@ class TokenSource:
     def renew(self, seconds: float) -> None:
         """Begin to replace the token of the last login, which expires in that many seconds."""
         self._expiring = self._token
-        self._expires = self._host.seconds() + seconds
+        self._expires = self._host.steady_seconds() + seconds
         self._back_off = FIRST_RENEWAL_SECONDS
         self._try_renewal()
 
     def retry_renewal(self, _error: NuntwistError | None = None) -> None:
         """Repeat a failed renewal after a back-off. The token's expiry ends the connection, and so
         the attempts."""
-        left = self._expires - self._host.seconds()
+        left = self._expires - self._host.steady_seconds()
         longest = min(self._back_off, max(MIN_RENEWAL_SECONDS, left / 4))
         self._back_off *= 2
         self._after(longest * (1 + self._rng.random()) / 2, self._try_renewal)

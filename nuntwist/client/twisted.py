@@ -14,6 +14,7 @@ be applied.
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial, wraps
 from pathlib import Path
@@ -24,6 +25,7 @@ from autobahn.websocket.compress import PerMessageDeflateOffer, PerMessageDeflat
 from autobahn.websocket.util import parse_url
 from OpenSSL import SSL, crypto
 from service_identity import VerificationError
+from twisted.internet.base import ReactorBase
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.endpoints import connectProtocol, wrapClientTLS
 from twisted.internet.error import ConnectionClosed
@@ -262,6 +264,10 @@ class _Driver:
 
     def seconds(self) -> float:
         return float(self._reactor.seconds())
+
+    def steady_seconds(self) -> float:
+        # The time of a real reactor is the wall time. A simulated reactor has only one clock.
+        return time.monotonic() if isinstance(self._reactor, ReactorBase) else self.seconds()
 
     def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         timer: CancellableCall = self._reactor.callLater(seconds, function)

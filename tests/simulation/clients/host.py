@@ -65,6 +65,9 @@ class PlainHost:
     def seconds(self) -> float:
         return self.process.seconds()
 
+    def steady_seconds(self) -> float:
+        return self.process.seconds()
+
     def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         return self.process.callLater(seconds / self.speed, function)
 

@@ -26,12 +26,17 @@ class MemoryDriver:
 
     :ivar is_cut: whether attempts to connect fail.
     :ivar sent: all messages that the client has sent.
+    :ivar wall_offset: how far the client's wall clock is ahead of the node's, in seconds.
+    :ivar steady_offset: the same for its steady clock.
     """
 
     def __init__(self, node: MemoryNode, settings: ConnectionSettings) -> None:
         self.node, self.is_cut = node, False
+        self.wall_offset = 0.0
+        self.steady_offset = 0.0
         self.sent: list[bytes] = []
         self._socket: FrameConnection | None = None
+        self._is_opening = False
         self._http: dict[ChunkConnection, testing.Connection] = {}
         self._actions: list[Callable[[], object]] = []
         self.connection = ClientConnection(settings, self, _rng)
@@ -95,15 +100,23 @@ class MemoryDriver:
         self.run()
 
     def seconds(self) -> float:
-        return EPOCH_2026 + self.node.clock.seconds()
+        return EPOCH_2026 + self.node.clock.seconds() + self.wall_offset
+
+    def steady_seconds(self) -> float:
+        return self.node.clock.seconds() + self.steady_offset
 
     def call_later(self, seconds: float, function: Callable[[], object]) -> Any:
         return self.node.clock.callLater(seconds, function)
 
     def open(self, url: str) -> None:
+        self._is_opening = True
         self.soon(self._connect)
 
     def _connect(self) -> None:
+        # The client may have abandoned this attempt while a test advanced the node's clock.
+        if not self._is_opening:
+            return
+        self._is_opening = False
         if self.is_cut:
             self.connection.lost("cut")
         elif self.connection.error is None:
@@ -117,6 +130,7 @@ class MemoryDriver:
         self.soon(lambda: socket.deliver(client_frame(message)))
 
     def close(self, is_final: bool) -> None:
+        self._is_opening = False
         socket, self._socket = self._socket, None
         if socket is not None:
             if is_final:

@@ -184,6 +184,9 @@ class Line:
     def seconds(self) -> float:
         return self._clock.seconds()
 
+    def steady_seconds(self) -> float:
+        return self._clock.seconds()
+
     def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         return self._clock.callLater(seconds, function)
 

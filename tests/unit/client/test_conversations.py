@@ -236,6 +236,9 @@ class FakeHost:
     def seconds(self) -> float:
         return 1_800_000_000 + self.clock.seconds() + self.slept
 
+    def steady_seconds(self) -> float:
+        return self.clock.seconds()
+
     def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         return self.clock.callLater(seconds, function)
 

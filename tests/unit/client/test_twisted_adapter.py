@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import time
 from unittest.mock import Mock
 
 import pytest
+from twisted.internet.base import ReactorBase
 from twisted.internet.defer import CancelledError
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.testing import MemoryReactorClock
 
 from nuntwist.client import twisted as for_twisted
 from nuntwist.client.health import SLOW_OPEN_SECONDS
+from nuntwist.client.settings import ConnectionSettings
 
 
 def test_a_health_check_closes_its_connection_after_the_response(
@@ -31,3 +34,13 @@ def test_a_health_check_closes_its_connection_after_the_response(
     check.dataReceived(b"\r\n")
     transport.abortConnection.assert_called_once()
     connecting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+
+
+def test_only_a_simulated_reactor_provides_the_steady_clock(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(time, "monotonic", lambda: 7.0)
+    settings = ConnectionSettings("http://127.0.0.1:1", "board")
+    real = Mock(spec=ReactorBase, seconds=lambda: 1_800_000_000.0)
+    assert for_twisted.new_connection(settings, real).seconds() == 7.0
+    assert for_twisted.new_connection(settings, MemoryReactorClock()).seconds() == 0.0
