@@ -15,7 +15,7 @@ A connection is in one :class:`ConnectionPhase`, which changes as follows::
     any but ENDED    WAITING          an attempt has failed, or the connection is lost (lost)
     any              ENDED            the session is closed or refused (_end)
 
-The JavaScript client has the same phases and two more, in nuntwist/web/connection.js. This module
+The JavaScript client has the same phases and three more, in nuntwist/web/connection.js. This module
 does no I/O; its :class:`Host` does.
 """
 

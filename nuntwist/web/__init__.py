@@ -8,7 +8,8 @@ This package has no Python code. :mod:`nuntwist.net.http.nuntwist_js` serves the
 and ``maps.js`` finds keys by pattern. ``users.js`` remembers the last user, and
 ``cache.js`` stores the state for ``persist``. The console starts in ``console/app.js``.
 ``order.js`` sorts as a live query does, and ``pages.js`` pages through a query function.
-``presence.js`` restores ephemeral keys, and ``throttle.js`` combines the writes of a drag.
+``presence.js`` restores ephemeral keys, ``publisher.js`` sends the messages of ``publish``, and
+``throttle.js`` combines the writes of a drag.
 ``write_kinds.js`` describes the kinds of write, and ``values.js`` checks and copies arguments.
 ``connector.js`` chooses the URL and the time of each attempt to connect, ``health.js`` detects a
 lost node, and ``node_clock.js`` estimates the node's time.

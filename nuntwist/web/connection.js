@@ -453,7 +453,7 @@ export class ClientConnection {
     await this.#events.onLogin();
     if (socket !== this.#socket) return;
     this.#phase = "online";
-    this.#connector.online();
+    this.#connector.resetBackOff();
     this.#balancer?.online();
     this.#events.onStatus("online");
   }
@@ -556,7 +556,7 @@ export class ClientConnection {
   #beginOutage(spread) {
     const { url } = this.#settings;
     // A new socket waits only after each URL was tried, and before it has requested its watches.
-    const mayWait = this.isReady ? this.#phase !== "catchingUp" : this.#connector.hasTriedAll;
+    const mayWait = this.isReady ? this.#phase !== "catchingUp" : this.#connector.hasEachFailed;
     if (!mayWait) return this.reconnect(0, "unavailable");
     if (this.#phase === "online") this.#phase = "paused";
     const others = url.filter((address) => address !== this.#connector.address);

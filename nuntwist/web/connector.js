@@ -76,7 +76,7 @@ export class Connector {
   }
 
   /** Whether each URL has failed since the session was last online. */
-  get hasTriedAll() {
+  get hasEachFailed() {
     return this.#failures >= this.#urls.length;
   }
 
@@ -136,15 +136,15 @@ export class Connector {
     this.#failures++;
   }
 
-  /** Record that the session has caught up, which ends the back-off. */
-  online() {
+  /** Forget the failures so far. */
+  resetBackOff() {
     this.#failures = 0;
   }
 
   /** Record that a node is ready at the present URL, so that the next attempt follows soon. */
   reachable() {
     this.#unreachable.delete(this.address);
-    this.#failures = 0;
+    this.resetBackOff();
   }
 
   /** Choose the URL of the next attempt. @param {string} address */

@@ -565,8 +565,10 @@ export class Database {
   async publish(key, value, options) {
     const { signal, throttle } = checked({ key, value }, options, "signal throttle");
     const params = copyOf({ key, value });
-    const { presence } = this.#session;
-    return throttle ? presence.publishThrottled(params, signal) : presence.publish(params, signal);
+    const { publisher } = this.#session;
+    return throttle
+      ? publisher.publishThrottled(params, signal)
+      : publisher.publish(params, signal);
   }
 
   /** Watch all keys of a pattern (`cards/*`). The result is the server's data with this client's

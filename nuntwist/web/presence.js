@@ -1,8 +1,7 @@
-// State that lasts only as long as the session: its ephemeral keys and its published messages.
+// The ephemeral keys of a session, which last only as long as it is connected.
 
 import { isTemporary } from "./errors.js";
 import { hasCondition, operationsOf } from "./requests.js";
-import { THROTTLE_MS } from "./throttle.js";
 import { cloneOf, matches, merged, rounded } from "./values.js";
 import { writeKindOf } from "./write_kinds.js";
 
@@ -34,9 +33,6 @@ export class EphemeralKeys {
    * recomputed.
    * @type {Set<string> | undefined} */
   #claimed;
-  /** The throttled keys, each with its next message, if any.
-   * @type {Map<string, {send: () => void, drop: () => void} | undefined>} */
-  #published = new Map();
 
   /** @param {ClientConnection} connection @param {Requests} requests */
   constructor(connection, requests) {
@@ -149,36 +145,5 @@ export class EphemeralKeys {
         }
       });
     }
-  }
-
-  /** Send a message once, when there is a connection.
-   * @param {{key: string, value: any}} params @param {AbortSignal} [signal] */
-  async publish(params, signal) {
-    await this.#requests.call({ method: "publish", params, isUnnumbered: true }, signal);
-  }
-
-  /** Send a message, unless a newer one for its key replaces it or there is no connection. The
-   * promise of a message that is dropped in these ways is fulfilled.
-   * @param {{key: string, value: any}} params @param {AbortSignal} [signal]
-   * @returns {Promise<void>} */
-  async publishThrottled(params, signal) {
-    const { key } = params;
-    if (!this.#connection.isReady || this.#connection.isPaused) return;
-    if (this.#published.has(key)) {
-      this.#published.get(key)?.drop();
-      return new Promise((resolve) => {
-        const send = () => resolve(this.publishThrottled(params, signal));
-        this.#published.set(key, { send, drop: resolve });
-      });
-    }
-    this.#published.set(key, undefined);
-    setTimeout(() => {
-      const next = this.#published.get(key);
-      this.#published.delete(key);
-      next?.send();
-    }, THROTTLE_MS);
-    await this.publish(params, signal).catch((error) => {
-      if (error.kind !== "outcome_unknown" && error !== this.#connection.ended) throw error;
-    });
   }
 }

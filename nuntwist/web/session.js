@@ -6,6 +6,7 @@ import { abortReason } from "./errors.js";
 import { Outbox } from "./outbox.js";
 import { Pending, Updates } from "./pending.js";
 import { EphemeralKeys } from "./presence.js";
+import { Publisher } from "./publisher.js";
 import { checkRoom, concernOf, operationsOf, Requests } from "./requests.js";
 import { SubscriptionState } from "./state.js";
 import { WRITE_KINDS, writeKindOf } from "./write_kinds.js";
@@ -96,6 +97,7 @@ export class Session {
     this.connection.on("pagehide", () => this.requests.releaseThrottled());
     /** @type {EphemeralKeys} */
     this.presence = new EphemeralKeys(this.connection, this.requests);
+    this.publisher = new Publisher(this.connection, this.requests);
     /** @type {SubscriptionState} */
     this.state = new SubscriptionState(this.connection, {
       // If the key has pending writes, only `Pending` can tell whether its shown value changes.

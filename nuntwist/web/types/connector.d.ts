@@ -33,7 +33,7 @@ export declare class Connector {
      * @param {TokenSource} tokens @param {ConnectorEvents} events */
     constructor(urls: string[], tokens: TokenSource, events: ConnectorEvents);
     /** Whether each URL has failed since the session was last online. */
-    get hasTriedAll(): boolean;
+    get hasEachFailed(): boolean;
     /** Whether the latest attempt has not reached its node. */
     get isUnreachable(): boolean;
     /** Try the next URL. Firefox delays a WebSocket by up to a minute after repeated failures (RFC
@@ -52,8 +52,8 @@ export declare class Connector {
     opened(): void;
     /** Record that a full or busy node has refused the WebSocket. */
     refused(): void;
-    /** Record that the session has caught up, which ends the back-off. */
-    online(): void;
+    /** Forget the failures so far. */
+    resetBackOff(): void;
     /** Record that a node is ready at the present URL, so that the next attempt follows soon. */
     reachable(): void;
     /** Choose the URL of the next attempt. @param {string} address */

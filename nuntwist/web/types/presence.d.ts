@@ -29,18 +29,4 @@ export declare class EphemeralKeys {
      * needs the key, so it is a reason to wait only if its request has a condition: the renewal would
      * change the version, or store a patch that the node has refused. */
     renew(): void;
-    /** Send a message once, when there is a connection.
-     * @param {{key: string, value: any}} params @param {AbortSignal} [signal] */
-    publish(params: {
-        key: string;
-        value: any;
-    }, signal?: AbortSignal): Promise<void>;
-    /** Send a message, unless a newer one for its key replaces it or there is no connection. The
-     * promise of a message that is dropped in these ways is fulfilled.
-     * @param {{key: string, value: any}} params @param {AbortSignal} [signal]
-     * @returns {Promise<void>} */
-    publishThrottled(params: {
-        key: string;
-        value: any;
-    }, signal?: AbortSignal): Promise<void>;
 }

@@ -2,6 +2,7 @@ import { ClientConnection } from "./connection.js";
 import { Outbox } from "./outbox.js";
 import { Pending, Updates } from "./pending.js";
 import { EphemeralKeys } from "./presence.js";
+import { Publisher } from "./publisher.js";
 import { Requests } from "./requests.js";
 import { SubscriptionState } from "./state.js";
 import type { NuntwistError } from "./errors.js";
@@ -72,6 +73,7 @@ export declare class Session {
     requests: Requests;
     /** @type {EphemeralKeys} */
     presence: EphemeralKeys;
+    publisher: Publisher;
     /** @type {SubscriptionState} */
     state: SubscriptionState;
     /** @type {Pending} */
