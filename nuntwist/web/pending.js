@@ -50,8 +50,13 @@ const withField = (value, [name, ...rest], field) => ({
 export class Pending {
   #state;
   #onChange;
-  /** Each write is the list of its operations. @type {Set<Operation[]>} */
-  #writes = new Set();
+  /** Each write is the list of its operations, and has a serial number.
+   * @type {Map<Operation[], number>} */
+  #writes = new Map();
+  #lastSerial = 0;
+  /** The calls of `whenSettled` that still wait, each for the writes up to a serial number.
+   * @type {{serial: number, resolve: () => void}[]} */
+  #barriers = [];
   /** The writes of lasting keys that the outbox cannot store. @type {Set<Operation[]>} */
   #unstorable = new Set();
   /** @type {KeyMap<Overlay>} */
@@ -118,6 +123,14 @@ export class Pending {
     return this.#writes.size;
   }
 
+  /** Return a promise that is fulfilled when the writes that are pending now have settled, however
+   * many follow them; undefined if none is pending.
+   * @returns {Promise<void> | undefined} */
+  whenSettled() {
+    if (!this.size) return undefined;
+    return new Promise((resolve) => this.#barriers.push({ serial: this.#lastSerial, resolve }));
+  }
+
   /** Whether a reload would lose a pending write, even if the outbox works. */
   get hasUnstorable() {
     return this.#unstorable.size > 0;
@@ -127,7 +140,7 @@ export class Pending {
    * @param {Timed[]} write @param {boolean} [isUnstorable] see `hasUnstorable` */
   add(write, isUnstorable) {
     if (isUnstorable) this.#unstorable.add(write);
-    this.#writes.add(write);
+    if (!this.#writes.has(write)) this.#writes.set(write, ++this.#lastSerial);
     for (const operation of write) {
       const { key, op } = operation;
       // The removal of a pattern and the call of a function have no key.
@@ -193,6 +206,7 @@ export class Pending {
   drop(write, result) {
     if (!this.#writes.delete(write)) return;
     this.#unstorable.delete(write);
+    if (this.#barriers.length) this.#passBarriers();
     const sums = [...(result?.values ?? [result?.value])];
     for (const operation of write) {
       const { key, op } = operation;
@@ -235,6 +249,11 @@ export class Pending {
       const hasChanged = value !== before && JSON.stringify(value) !== JSON.stringify(before);
       return { key, value, hasChanged };
     });
+  }
+
+  #passBarriers() {
+    const [oldest = Infinity] = this.#writes.values();
+    while (this.#barriers[0]?.serial < oldest) this.#barriers.shift()?.resolve();
   }
 
   /** Return the value after all operations of a key. It is computed again only if its inputs have

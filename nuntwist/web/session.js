@@ -106,10 +106,11 @@ export class Session {
       onCoverage: (pattern) => {
         for (const key of this.pending.written(pattern)) this.pending.touch(key);
       },
-      onRefusal: (name, error) => watches.refuse(name, error),
+      onRefusal: (subscription, error) => watches.refuse(subscription, error),
       onResponse: () => watches.notifySoon(),
       onCacheRead: () => watches.notify(),
       hasWrites: () => this.#hasWrites(),
+      whenSettled: () => this.pending.whenSettled(),
     });
     /** @type {Pending} */
     this.pending = new Pending(this.state, events.onPending);

@@ -22,7 +22,11 @@ import { levelsOf } from "./values.js";
  * @property {boolean} [isReadingCache]
  * @property {string} [cachedAt] The log position of its data from the cache, until the node responds.
  * @property {CallResult} [expected] A function's probable first result, which the node need not
- *   send again. */
+ *   send again.
+ * @property {Promise<void>} [earlierWrites] It is fulfilled when the writes have settled that were
+ *   pending at its request. They may not have run before it, and may grant the right to watch.
+ * @property {boolean} [isRetry] Whether it has waited for such writes, so that its next request
+ *   waits for no further ones. */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
  * function has a `result`, and no keys.
@@ -36,11 +40,12 @@ import { levelsOf } from "./values.js";
  *   or the keys or counts of its live query may have changed.
  * @property {(pattern: string) => void} onCoverage `covers` or `fieldsOf` is about to change for
  *   keys of a pattern.
- * @property {(name: string, error: NuntwistError) => void} onRefusal The node has refused a
- *   subscription.
+ * @property {(subscription: Subscription, error: NuntwistError) => void} onRefusal The node has
+ *   refused a subscription.
  * @property {() => void} onResponse A `watch` response has arrived.
  * @property {() => void} onCacheRead A subscription was looked up in the offline cache.
- * @property {() => boolean} hasWrites Whether writes wait that must precede the watches. */
+ * @property {() => boolean} hasWrites Whether writes wait that must precede the watches.
+ * @property {() => Promise<void> | undefined} whenSettled See `Pending.whenSettled`. */
 
 /** The most keys that the result of a live query can have. */
 export const MAX_IN_WINDOW = 1000;
@@ -196,7 +201,11 @@ export class SubscriptionState {
    *   earlier subscription cannot mark this one as loaded. */
   async watch(subscription) {
     const before = this.#subscriptions.get(subscription.name);
-    if (before && before.hasState >= subscription.hasState) return;
+    if (before && before.hasState >= subscription.hasState) {
+      // The new watch shares the response to a request that may be older than some writes.
+      if (!subscription.isRetry) before.earlierWrites = this.#events.whenSettled();
+      return;
+    }
     if (before) this.#remove(before);
     this.#subscriptions.set(subscription.name, subscription);
     (subscription.query ? this.#queries : this.#patterns).add(subscription);
@@ -372,6 +381,10 @@ export class SubscriptionState {
       for (const subscription of subscriptions) this.#unrequested.add(subscription);
       return;
     }
+    for (const subscription of subscriptions) {
+      if (!subscription.isRetry) subscription.earlierWrites = this.#events.whenSettled();
+      subscription.isRetry = false;
+    }
     const done = this.#fetch(subscriptions, since);
     this.#arriving.set(subscriptions, { earlier: this.requestCount++, done });
     return done;
@@ -454,7 +467,7 @@ export class SubscriptionState {
       await Promise.all(subscriptions.map((subscription) => this.#request([subscription], since)));
     } else if (this.#isActive(subscriptions[0])) {
       this.cache?.remove(subscriptions[0]);
-      this.#events.onRefusal(subscriptions[0].name, error);
+      this.#events.onRefusal(subscriptions[0], error);
     }
     this.#applyDeferred();
     this.#events.onResponse();

@@ -22,10 +22,15 @@ import { KeyView, PatternView, QueryView } from "./views.js";
  * @property {Function} [hear] The callback of a listener.
  * @property {OnError} [onError]
  * @property {string} [refusal] The kind of the last reported error, until the node accepts it.
- * @property {ReturnType<typeof setTimeout>} [timer] Tries it again after it has exceeded a rate. */
+ * @property {ReturnType<typeof setTimeout>} [timer] Tries it again after it has exceeded a rate.
+ * @property {Promise<void>} [awaited] The writes after which its last refusal is tried again.
+ * @property {ReturnType<typeof setTimeout>} [reportTimer] Reports a refusal for which such writes
+ *   take too long. */
 
 /** Background tabs get no animation frames, so their watches are called after this time. */
 const NO_FRAME_MS = 100;
+/** A watch that is forbidden, and waits for earlier writes, reports the refusal after this time. */
+const REPORT_REFUSAL_MS = 5_000;
 
 /** The parameters of a query for the server; undefined if the options ask for all keys. Equal
  * queries have the same JSON text, so that they share one subscription.
@@ -50,6 +55,24 @@ const queryOf = (pattern, { last, where = {}, ...rest }) => {
 
 /** @param {Watch} left @param {Watch} right */
 const bySerial = (left, right) => (left.serial ?? 0) - (right.serial ?? 0);
+
+/** Forget the refusal of a watch, and do not report it. @param {Watch} watch */
+const forgetRefusal = (watch) => {
+  clearTimeout(watch.reportTimer);
+  watch.reportTimer = undefined;
+  watch.refusal = undefined;
+};
+
+/** Call `onError` of a refused watch, unless the same kind of error was already reported.
+ * @param {Watch} watch @param {NuntwistError} error */
+const reportRefusal = (watch, error) => {
+  const { subscription, onError, refusal } = watch;
+  forgetRefusal(watch);
+  watch.refusal = error.kind;
+  if (refusal === error.kind) return;
+  if (onError) safely(() => onError(error));
+  else console.error(`nuntwist: the watch of ${subscription.pattern} was refused:`, error);
+};
 
 /** The watches and listeners of a client. A change marks the watches that it affects, and `notify`
  * visits only these. */
@@ -100,7 +123,7 @@ export class Watches {
     this.retry();
     const watches = [...this.#watches];
     for (const watch of watches) {
-      watch.refusal = undefined;
+      forgetRefusal(watch);
       state.watch({ ...watch.subscription });
     }
     for (const watch of watches) if (this.#watches.has(watch)) watch.reset?.();
@@ -112,10 +135,10 @@ export class Watches {
     for (const watch of [...this.#refused]) this.#retry(watch);
   }
 
-  /** @param {Watch} watch */
-  #retry(watch) {
+  /** @param {Watch} watch @param {boolean} [isRetry] whether it has waited for earlier writes */
+  #retry(watch, isRetry) {
     clearTimeout(watch.timer);
-    if (this.#refused.delete(watch)) this.#start(watch);
+    if (this.#refused.delete(watch)) this.#start(watch, isRetry);
   }
 
   /** Begin a watch; returns a function that ends it.
@@ -294,7 +317,7 @@ export class Watches {
       if (!this.#watches.has(watch) || !this.#state.has(watch.subscription.name)) continue;
       const { changed } = watch;
       watch.changed = new Set();
-      watch.refusal = undefined;
+      forgetRefusal(watch);
       safely(() => watch.show?.(changed));
     }
     this.#isNotifying = false;
@@ -320,28 +343,31 @@ export class Watches {
     return watches;
   }
 
-  /** Call `onError` of the watches that the node has refused, unless the same kind of error was
-   * already reported. A watch is retried after the next login, or after the wait of a rate limit,
-   * if that can help. Otherwise it ends.
-   * @param {string | undefined} name of their subscription; undefined for all
+  /** Stop the watches that the node has refused, and report that. A watch is retried after the next
+   * login, or after the wait of a rate limit, if that can help. Otherwise it ends.
+   *
+   * A forbidden watch is also retried when the writes have settled that it may have overtaken, such
+   * as the one that joins a room. Its refusal is reported only if that fails too, or is slow.
+   * @param {Subscription | undefined} subscription of the watches; undefined for all
    * @param {NuntwistError} error */
-  refuse(name, error) {
-    const refused = [...(name === undefined ? this.#watches : this.#byName.get(name))];
+  refuse(subscription, error) {
+    const refused = [...(subscription ? this.#byName.get(subscription.name) : this.#watches)];
     /** @type {ErrorData} */
     const { retry_after_ms: wait = 0 } = error.data;
     const mayRecover = isAboutRights(error) || error.kind === "not_found" || wait > 0;
+    const writes = error.kind === "forbidden" ? subscription?.earlierWrites : undefined;
     for (const watch of refused) {
       this.#stop(watch);
       if (mayRecover) this.#refused.add(watch);
       if (wait > 0) watch.timer = setTimeout(() => this.#retry(watch), wait);
+      watch.awaited = writes;
+      if (!writes) continue;
+      writes.then(() => watch.awaited === writes && this.#retry(watch, true));
+      watch.reportTimer ??= setTimeout(() => reportRefusal(watch, error), REPORT_REFUSAL_MS);
     }
     for (const watch of refused) {
-      const { subscription, reset, onError } = watch;
-      if (mayRecover) reset?.();
-      if (watch.refusal === error.kind) continue;
-      watch.refusal = error.kind;
-      if (onError) safely(() => onError(error));
-      else console.error(`nuntwist: the watch of ${subscription.pattern} was refused:`, error);
+      if (mayRecover) watch.reset?.();
+      if (!writes) reportRefusal(watch, error);
     }
   }
 
@@ -351,9 +377,9 @@ export class Watches {
   end(error, isRefused) {
     this.#ended ??= error;
     const watches = [...this.#watches];
-    for (const watch of watches) this.#stop(watch);
-    for (const { timer } of this.#refused) clearTimeout(timer);
-    this.#refused.clear();
+    // These watches have not told the application yet that they are refused.
+    for (const watch of this.#refused) if (watch.reportTimer) watches.push(watch);
+    for (const watch of [...watches, ...this.#refused]) this.#remove(watch);
     for (const list of this.lists) list.skipWait();
     for (const { reset, onError } of isRefused ? watches : []) {
       if (isAboutRights(error)) reset?.();
@@ -375,20 +401,24 @@ export class Watches {
     watch.serial = ++this.#lastSerial;
     this.#start(watch);
     if (ended) queueMicrotask(() => this.#stop(watch) && watch.onError?.(ended));
-    return () => {
-      clearTimeout(watch.timer);
-      this.#refused.delete(watch);
-      this.#stop(watch);
-    };
+    return () => this.#remove(watch);
   }
 
-  /** @param {Watch} watch */
-  #start(watch) {
+  /** End a watch, also if it is refused and would be tried again. @param {Watch} watch */
+  #remove(watch) {
+    clearTimeout(watch.timer);
+    forgetRefusal(watch);
+    this.#refused.delete(watch);
+    this.#stop(watch);
+  }
+
+  /** @param {Watch} watch @param {boolean} [isRetry] */
+  #start(watch, isRetry) {
     this.#watches.add(watch);
     this.#byName.add(watch.subscription.name, watch);
     if (watch.hear) this.#listenerCount++;
     if (this.#ended) return;
-    this.#state.watch({ ...watch.subscription });
+    this.#state.watch({ ...watch.subscription, isRetry });
     // An equal watch may have loaded the result already.
     this.#marked.add(watch);
     this.notifySoon();

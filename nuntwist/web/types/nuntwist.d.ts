@@ -358,7 +358,8 @@ export declare class Database {
      * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
      * the server refuses the watch, now or later, `onError` is called. A watch that was refused for
-     * lack of permission is tried again after each login. Returns a function that ends the watch.
+     * lack of permission is tried again after the writes that were pending, and after each login.
+     * Returns a function that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {WatchCallback<Map<string, T>>} callback
@@ -387,7 +388,8 @@ export declare class Database {
      * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
      * the server refuses the watch, now or later, `onError` is called. A watch that was refused for
-     * lack of permission is tried again after each login. Returns a function that ends the watch.
+     * lack of permission is tried again after the writes that were pending, and after each login.
+     * Returns a function that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {WatchCallback<Map<string, T>>} callback
@@ -416,7 +418,8 @@ export declare class Database {
      * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
      * the server refuses the watch, now or later, `onError` is called. A watch that was refused for
-     * lack of permission is tried again after each login. Returns a function that ends the watch.
+     * lack of permission is tried again after the writes that were pending, and after each login.
+     * Returns a function that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {WatchCallback<Map<string, T>>} callback
@@ -447,7 +450,8 @@ export declare class Database {
      * pending writes applied. `callback` is called with a Map sorted by key, now and after each change.
      * Each watch gets its own copy of a value, which stays the same object until the key changes. If
      * the server refuses the watch, now or later, `onError` is called. A watch that was refused for
-     * lack of permission is tried again after each login. Returns a function that ends the watch.
+     * lack of permission is tried again after the writes that were pending, and after each login.
+     * Returns a function that ends the watch.
      * @template [T=any]
      * @overload
      * @param {`${string}*`} pattern @param {WatchCallback<Map<string, T>>} callback
@@ -474,7 +478,7 @@ export declare class Database {
     watch<T = any>(pattern: string, query: Query, callback: WatchCallback<Map<string, T>>, onError?: OnError): () => void;
     /** Receive the messages that other clients publish to a key or pattern. If the server refuses
      * the subscription, now or later, `onError` is called, and a subscription that lacked permission
-     * is tried again after each login. Returns a function that unsubscribes.
+     * is tried again like a watch. Returns a function that unsubscribes.
      * @template [T=any]
      * @param {string} pattern @param {(key: string, value: T, from: string) => void} callback
      * @param {OnError} [onError] @returns {() => void} */

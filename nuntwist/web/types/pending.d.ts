@@ -47,6 +47,10 @@ export declare class Pending {
     hasTime(key: string, time: any): boolean;
     /** The number of pending writes. */
     get size(): number;
+    /** Return a promise that is fulfilled when the writes that are pending now have settled, however
+     * many follow them; undefined if none is pending.
+     * @returns {Promise<void> | undefined} */
+    whenSettled(): Promise<void> | undefined;
     /** Whether a reload would lose a pending write, even if the outbox works. */
     get hasUnstorable(): boolean;
     /** Apply a write optimistically.

@@ -43,6 +43,16 @@ export type Subscription = {
      * send again.
      */
     expected?: CallResult;
+    /**
+     * It is fulfilled when the writes have settled that were
+     * pending at its request. They may not have run before it, and may grant the right to watch.
+     */
+    earlierWrites?: Promise<void>;
+    /**
+     * Whether it has waited for such writes, so that its next request
+     * waits for no further ones.
+     */
+    isRetry?: boolean;
 };
 export type Window = {
     keys: string[];
@@ -69,10 +79,10 @@ export type StateEvents = {
      */
     onCoverage: (pattern: string) => void;
     /**
-     * The node has refused a
-     * subscription.
+     * The node has
+     * refused a subscription.
      */
-    onRefusal: (name: string, error: NuntwistError) => void;
+    onRefusal: (subscription: Subscription, error: NuntwistError) => void;
     /**
      * A `watch` response has arrived.
      */
@@ -85,6 +95,10 @@ export type StateEvents = {
      * Whether writes wait that must precede the watches.
      */
     hasWrites: () => boolean;
+    /**
+     * See `Pending.whenSettled`.
+     */
+    whenSettled: () => Promise<void> | undefined;
 };
 /** @import { Cache } from "./cache.js" */
 /** @import { ClientConnection } from "./connection.js" */
@@ -104,7 +118,11 @@ export type StateEvents = {
  * @property {boolean} [isReadingCache]
  * @property {string} [cachedAt] The log position of its data from the cache, until the node responds.
  * @property {CallResult} [expected] A function's probable first result, which the node need not
- *   send again. */
+ *   send again.
+ * @property {Promise<void>} [earlierWrites] It is fulfilled when the writes have settled that were
+ *   pending at its request. They may not have run before it, and may grant the right to watch.
+ * @property {boolean} [isRetry] Whether it has waited for such writes, so that its next request
+ *   waits for no further ones. */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
  * function has a `result`, and no keys.
@@ -118,11 +136,12 @@ export type StateEvents = {
  *   or the keys or counts of its live query may have changed.
  * @property {(pattern: string) => void} onCoverage `covers` or `fieldsOf` is about to change for
  *   keys of a pattern.
- * @property {(name: string, error: NuntwistError) => void} onRefusal The node has refused a
- *   subscription.
+ * @property {(subscription: Subscription, error: NuntwistError) => void} onRefusal The node has
+ *   refused a subscription.
  * @property {() => void} onResponse A `watch` response has arrived.
  * @property {() => void} onCacheRead A subscription was looked up in the offline cache.
- * @property {() => boolean} hasWrites Whether writes wait that must precede the watches. */
+ * @property {() => boolean} hasWrites Whether writes wait that must precede the watches.
+ * @property {() => Promise<void> | undefined} whenSettled See `Pending.whenSettled`. */
 /** The most keys that the result of a live query can have. */
 export declare const MAX_IN_WINDOW = 1000;
 /** A copy of the watched part of the database. It knows nothing of pending writes.

@@ -39,6 +39,15 @@ export type Watch = {
      * Tries it again after it has exceeded a rate.
      */
     timer?: ReturnType<typeof setTimeout>;
+    /**
+     * The writes after which its last refusal is tried again.
+     */
+    awaited?: Promise<void>;
+    /**
+     * Reports a refusal for which such writes
+     * take too long.
+     */
+    reportTimer?: ReturnType<typeof setTimeout>;
 };
 /** The watches and listeners of a client. A change marks the watches that it affects, and `notify`
  * visits only these. */
@@ -88,12 +97,14 @@ export declare class Watches {
     /** Call the loaded watches whose results have changed. They all show the last complete log
      * position, with the pending writes applied. */
     notify(): void;
-    /** Call `onError` of the watches that the node has refused, unless the same kind of error was
-     * already reported. A watch is retried after the next login, or after the wait of a rate limit,
-     * if that can help. Otherwise it ends.
-     * @param {string | undefined} name of their subscription; undefined for all
+    /** Stop the watches that the node has refused, and report that. A watch is retried after the next
+     * login, or after the wait of a rate limit, if that can help. Otherwise it ends.
+     *
+     * A forbidden watch is also retried when the writes have settled that it may have overtaken, such
+     * as the one that joins a room. Its refusal is reported only if that fails too, or is slow.
+     * @param {Subscription | undefined} subscription of the watches; undefined for all
      * @param {NuntwistError} error */
-    refuse(name: string | undefined, error: NuntwistError): void;
+    refuse(subscription: Subscription | undefined, error: NuntwistError): void;
     /** End all watches.
      * @param {NuntwistError} error
      * @param {boolean} isRefused whether to call their `onError` */

@@ -35,6 +35,12 @@ rate = "2/minute"
 list = "anyone"
 write = "anyone"
 rate = "1/day"
+[keys."members/{room}/{user}"]
+write = "{user}"
+[keys."messages/{room}/{id}"]
+list = "exists members/{room}/{me}"
+write = "anyone"
+publish = "anyone"
 """
 PAGE = """<!doctype html><a href="empty.html">Away</a><script type="module">
 import { connect } from "/nuntwist.js";
@@ -616,3 +622,47 @@ def test_a_counter_does_not_decrease_when_adopted_and_own_writes_are_acknowledge
         change("up"); await stored(1); release();
         await own; await until(() => db.pending === 1); await records(); return shown;"""
     assert tab.reload(script) == 111
+
+
+ROOM = """window.seen = [];
+    window.join = () => db.set(`members/@/${db.user}`, true);
+    window.enter = () => {
+      const onError = (error) => seen.push(error.kind);
+      db.watch("messages/@/*", (messages) => seen.push(messages.size), onError);
+      db.watch("messages/@/*", { last: 5 }, (messages) => seen.push(messages.size), onError);
+    };
+    window.backlog = (count) => { for (let n = 0; n < count; n++) db.set("slow/@/n", n); };"""
+GREETING = 'await start("up"); await db.set("messages/@/1", "hello"); await drained();'
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        pytest.param('start("up"); join(); enter();', id="at the start of a page"),
+        pytest.param('await start("up"); join(); enter();', id="online"),
+        pytest.param('await start("down"); join(); enter(); await change("up");', id="offline"),
+        pytest.param(
+            """await start("down"); for (let n = 0; n < 200; n++) db.set(`free/@/${n}`, n);
+            join(); enter(); await change("up");""",
+            id="behind a long backlog",
+        ),
+    ],
+)
+def test_a_page_joins_a_room_and_watches_it_without_waiting(profile: Profile, script: str) -> None:
+    tab = profile.tab(GREETING)
+    # On a slow machine, a refusal may be reported before the writes have settled.
+    tab.reload(f"{ROOM} {script} await until(() => seen.filter(Number).length === 2);")
+    assert tab.run("return seen.filter((event) => event !== 'forbidden')") == [1, 1]
+
+
+def test_a_room_is_joined_behind_rate_limited_writes_from_before_a_reload(profile: Profile) -> None:
+    tab = profile.tab(
+        f'{ROOM} {GREETING} await change("down"); backlog(100); join(); await stored(101);'
+    )
+    waiting = f"""{ROOM} const started = start("up"); enter();
+        let other; db.watch("free/@/*", (keys) => (other = keys.size));
+        await started; await db.ready; await until(() => other === 0);
+        return db.pending > 0;"""
+    assert tab.reload(waiting)
+    tab.run("await until(() => seen.filter(Number).length === 2);")
+    assert tab.run("return seen") == ["forbidden", "forbidden", 1, 1]

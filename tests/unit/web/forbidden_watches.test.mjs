@@ -1,0 +1,157 @@
+// A watch that overtakes the write which grants its right is tried again after that write.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { ScriptedNode, settle } from "./scripted_node.mjs";
+
+const ignore = () => {};
+
+/** Return an online node. `events` has what the watches of `watch` have shown and reported. */
+async function room(t) {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const node = await ScriptedNode.online(t);
+  const { db } = node;
+  const events = [];
+  const onError = (error) => events.push(error.kind);
+  return {
+    node,
+    db,
+    events,
+    onError,
+    watch: () => db.watch("messages/*", (messages) => events.push(messages.size), onError),
+    methods: () => node.requests.map(({ method }) => method),
+    /** Make a write, and return a function with which the node responds to it. */
+    write(key) {
+      db.set(key, true).catch(ignore);
+      const { id } = node.requests.pop();
+      return (response = { result: { version: "1" } }) => node.send({ id, ...response });
+    },
+  };
+}
+
+test("a forbidden watch gets its data after the earlier writes, and ignores later ones", async (t) => {
+  const { node, events, watch, methods, write } = await room(t);
+  const earlier = [write("members/ann"), write("other")];
+  watch();
+  write("later");
+  await node.refuse("forbidden");
+  await earlier[0]();
+  assert.deepEqual(methods(), ["unwatch"]);
+  await node.respond({});
+  await earlier[1]({ error: { message: "no", data: { kind: "conflict" } } });
+  await node.load({ "messages/1": "hello" });
+  t.mock.timers.tick(5000);
+  assert.deepEqual(events, [1]);
+});
+
+test("it is retried only once, although further writes are pending", async (t) => {
+  const { node, events, watch, methods, write } = await room(t);
+  const join = write("members/ann");
+  watch();
+  watch();
+  const later = write("later");
+  await node.refuse("forbidden");
+  await node.respond({});
+  await join();
+  await node.refuse("forbidden");
+  assert.deepEqual(events, ["forbidden", "forbidden"]);
+  await later();
+  t.mock.timers.tick(5000);
+  assert.deepEqual([methods(), events.length], [["unwatch"], 2]);
+});
+
+test("the refusal is reported after five seconds, and the watch is still retried", async (t) => {
+  const { node, events, watch, write } = await room(t);
+  const join = write("members/ann");
+  watch();
+  await node.refuse("forbidden");
+  await node.respond({});
+  t.mock.timers.tick(4999);
+  assert.deepEqual(events, []);
+  t.mock.timers.tick(1);
+  assert.deepEqual(events, ["forbidden"]);
+  await join();
+  await node.load({ "messages/1": "hello" });
+  assert.deepEqual(events, ["forbidden", 1]);
+});
+
+for (const [kind, hasWrite] of [["forbidden", false], ["invalid", true]]) {
+  test(`${kind} is reported at once ${hasWrite ? "despite" : "without"} an earlier write`, async (t) => {
+    const { node, events, watch, write } = await room(t);
+    if (hasWrite) write("earlier");
+    watch();
+    write("later");
+    await node.refuse(kind);
+    assert.deepEqual(events, [kind]);
+  });
+}
+
+test("a watch that shares the request of an older one also waits for its writes", async (t) => {
+  const { node, events, watch, write } = await room(t);
+  watch();
+  const join = write("members/ann");
+  watch();
+  await node.refuse("forbidden");
+  await node.respond({});
+  await join();
+  await node.load({ "messages/1": "hello" });
+  assert.deepEqual(events, [1, 1]);
+});
+
+test("a listener and a query function are retried too", async (t) => {
+  const { node, db, events, onError, write } = await room(t);
+  const join = write("members/ann");
+  db.listen("typing", (key, value) => events.push(value), onError);
+  db.watchCall("unread", {}, (count) => events.push(count), onError);
+  await node.refuse("forbidden");
+  await node.refuse("forbidden");
+  node.requests = [];
+  await join();
+  await node.load();
+  await node.chunk({}, [{ id: "W", digest: "D", value: 7 }]);
+  await node.respond({ position: "1-9-0", reset: true, window: "W" });
+  await node.send({ method: "message", params: { key: "typing", value: "ben", from: "" } });
+  t.mock.timers.tick(5000);
+  assert.deepEqual(events, [7, "ben"]);
+});
+
+test("after a reconnect, its data is cleared, and nothing else waits for it", async (t) => {
+  const { node, db, events, watch } = await room(t);
+  let votes;
+  watch();
+  await node.load({ "messages/1": "hello" });
+  db.watch("votes", { limit: 1 }, (value) => (votes = value));
+  await node.load({ votes: 1 });
+  await node.reconnect(t);
+  db.set("members/ann", true).catch(ignore);
+  await node.respond({ user: null, time: 0 });
+  const join = node.requests.findIndex(({ method }) => method === "set");
+  const [{ id }] = node.requests.splice(join, 1);
+  // The watches that have followed the login are repeated behind the write.
+  await node.refuse("forbidden");
+  await node.load({ votes: 2 });
+  await node.refuse("forbidden");
+  assert.deepEqual([events, votes, db.status], [[1, 0], 2, "online"]);
+  await node.respond({});
+  await node.send({ id, result: { version: "1" } });
+  await node.load({ "messages/1": "hello", "messages/2": "again" });
+  assert.deepEqual(events, [1, 0, 2]);
+});
+
+for (const [name, end] of [
+  ["is stopped", ({ stop }) => stop()],
+  ["belongs to a closed database", ({ db }) => db.close()],
+  ["restarts for another user", ({ db }) => db.signIn("other")],
+]) {
+  test(`a watch that ${name} is neither reported nor retried`, async (t) => {
+    const { node, db, events, watch, methods, write } = await room(t);
+    const join = write("members/ann");
+    const stop = watch();
+    await node.refuse("forbidden");
+    await node.respond({});
+    end({ db, stop });
+    if (db.status === "online") await join();
+    await settle();
+    t.mock.timers.tick(5000);
+    assert.deepEqual([events, methods()], [[], []]);
+  });
+}
