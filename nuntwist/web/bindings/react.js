@@ -1,6 +1,7 @@
 // Hooks for React. types/react.d.ts documents them, and docs/guide/react.md shows their use.
 
-import { useEffect, useMemo, useRef, useState, useSyncExternalStore } from "react";
+import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "react";
+import { useSyncExternalStore, version } from "react";
 import { copyOfData, shareInherited, shareUnchanged } from "./structural-sharing.js";
 import { addListener, keepSubscribed, watchFileUrl } from "./watching.js";
 import { invalid, isAboutRights } from "../errors.js";
@@ -49,6 +50,10 @@ const EMPTY = {
   error: undefined,
   loading: false,
 };
+
+/** The kind of effect that runs before the browser draws a page that `Activity` reveals. React 18
+ * warns of layout effects on a server, and needs none, because it has no `Activity`. */
+const useEffectBeforePaint = parseInt(version) >= 19 ? useLayoutEffect : useEffect;
 
 /** Serialise an option for comparison. Values that the client treats differently get different
  * texts.
@@ -365,6 +370,7 @@ function useResult(db, start, texts, options = {}) {
   // `db.id` changes with the database and the user. It keeps `keepPreviousData` from showing the
   // data of one database or user to another.
   const session = db?.id;
+  useRecheck(session, () => db?.id);
   useEffect(() => {
     if (result.loading || (result.error && result.error === store.instability)) return;
     Object.assign(history, { unseen: 0, shown: { session, result } });
@@ -382,6 +388,26 @@ function useResult(db, start, texts, options = {}) {
   );
 }
 
+/**
+ * Render again if a rendered value is outdated. A component that `Activity` hides has no
+ * subscriptions. React reveals it as it was, and may draw a frame before it subscribes again.
+ * @template Value @param {Value} rendered @param {() => Value} read
+ */
+function useRecheck(rendered, read) {
+  const [, renderAgain] = useState({});
+  useEffectBeforePaint(() => {
+    if (read() !== rendered) renderAgain({});
+  });
+}
+
+/** Call `useSyncExternalStore`, and keep its value current when `Activity` reveals the component.
+ * @type {typeof useSyncExternalStore} */
+function useCurrent(subscribe, read, readOnServer) {
+  const value = useSyncExternalStore(subscribe, read, readOnServer);
+  useRecheck(value, read);
+  return value;
+}
+
 /** @param {Database | null | undefined} db @param {"status" | "problem" | "user"} event */
 function useSubscribe(db, event) {
   return useMemo(
@@ -392,7 +418,7 @@ function useSubscribe(db, event) {
 
 /** @param {Database | null | undefined} db */
 export function useStatus(db) {
-  return useSyncExternalStore(
+  return useCurrent(
     useSubscribe(db, "status"),
     () => db?.status ?? "connecting",
     () => "connecting",
@@ -401,7 +427,7 @@ export function useStatus(db) {
 
 /** @param {Database | null | undefined} db */
 export function useProblem(db) {
-  return useSyncExternalStore(
+  return useCurrent(
     useSubscribe(db, "problem"),
     () => db?.problem,
     () => undefined,
@@ -414,12 +440,12 @@ const NO_ROLES = [];
 /** @param {Database | null | undefined} db */
 export function useUser(db) {
   const subscribe = useSubscribe(db, "user");
-  const user = useSyncExternalStore(
+  const user = useCurrent(
     subscribe,
     () => db?.user,
     () => undefined,
   );
-  const roles = useSyncExternalStore(
+  const roles = useCurrent(
     subscribe,
     () => db?.roles ?? NO_ROLES,
     () => NO_ROLES,
@@ -432,7 +458,7 @@ const ACCOUNT_ON_SERVER = { status: "loading", email: null, name: null, picture:
 
 /** @param {Pick<import("../types/accounts.js").Accounts, "state" | "subscribe">} accounts */
 export function useAccount(accounts) {
-  return useSyncExternalStore(
+  return useCurrent(
     accounts.subscribe,
     () => accounts.state,
     () => ACCOUNT_ON_SERVER,

@@ -225,6 +225,8 @@ test("a page with accounts is rendered on a server, whose process then exits", (
   const { status, stdout, stderr } = spawnSync(process.execPath, ["--input-type=module"], options);
   assert.equal(status, 0, stderr);
   assert.equal(stdout, "null,loading,connecting,true\n");
+  // React 18 would warn of a layout effect.
+  assert.equal(stderr, "");
 });
 
 test("a change of user resets the hooks to loading, and restarts a refused watch", async (t) => {

@@ -131,6 +131,10 @@ function release() {
 </script>
 <script type="module" src="./typing.jsx"></script>
 """
+ACTIVITY_PAGE = """
+<link rel="icon" href="data:,">
+<script type="module" src="./activity.jsx"></script>
+"""
 
 Page = Any
 Open = Callable[[str], Page]
@@ -294,6 +298,21 @@ def test_typing_into_the_middle_of_a_watched_text_keeps_the_caret_in_place(
     page.wait_for_function("db.pending === 0")
     stored = page.evaluate("db.query('typing/*').then(({ entries }) => [...entries.values()])")
     assert stored == [{"text": "ab12cd"}] * 9
+
+
+def test_no_frame_of_a_revealed_page_shows_the_data_of_the_previous_user(
+    project: Path, node: Process, open_page: Open, tmp_path: Path
+) -> None:
+    (project / "activity").mkdir()
+    shutil.copy(Path(__file__).with_name("activity.jsx"), project / "activity")
+    (project / "activity/index.html").write_text(ACTIVITY_PAGE)
+    options = ["--base=./", "--outDir=../public/activity"]
+    run(project, "node_modules/.bin/vite", "build", "activity", *options, NODE_ENV="development")
+    with spending_node(tmp_path) as spending:
+        page = open_page(f"{url_of(node)}/activity/index.html?url={url_of(spending)}")
+        outdated = page.evaluate("revealToAnotherUser()")
+        page.close()
+    assert outdated == []
 
 
 def test_the_guide_and_the_bindings_pass_the_type_check(project: Path, guide: Path) -> None:
