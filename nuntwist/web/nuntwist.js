@@ -25,6 +25,8 @@ export { NuntwistError, REMOVE };
 
 /** @import { Call } from "./requests.js" */
 /** @import { FunctionName, FunctionResult, InputValue, StoredValue, Typed } from "./typed.js" */
+/** @import { FunctionArguments, Known, KnownKey, QueryName, TransactionName } from "./typed.js" */
+/** @import { PagedArguments, PagedItem, PagedName, WatchedValue } from "./typed.js" */
 /** What `connect<Schema>()` returns.
  * @template Schema @typedef {Typed<Schema>} TypedDatabase */
 /** The type of the value that a client reads from a key, or from the keys of a pattern.
@@ -34,6 +36,27 @@ export { NuntwistError, REMOVE };
 /** The result of a query function or a transaction function: `ResultOf<Schema, "spending">`.
  * @template Schema @template {FunctionName<Schema>} Name
  * @typedef {FunctionResult<Schema, Name>} ResultOf */
+/** The arguments of a query function or a transaction function.
+ * @template Schema @template {FunctionName<Schema>} Name
+ * @typedef {FunctionArguments<Schema, Name>} ArgumentsOf */
+/** The names of the transaction functions, which `call` takes.
+ * @template Schema @typedef {TransactionName<Schema>} TransactionNameOf */
+/** The names of the query functions, which `readCall`, `watchCall` and `useCall` take.
+ * @template Schema @typedef {QueryName<Schema>} QueryNameOf */
+/** The names of the query functions that return a page, which `watchPages` and `usePages` take.
+ * @template Schema @typedef {PagedName<Schema>} PagedNameOf */
+/** The arguments of a query function that returns a page, without the argument `page`.
+ * @template Schema @template {PagedName<Schema>} Name
+ * @typedef {PagedArguments<Schema, Name>} PagedArgumentsOf */
+/** An item of the pages that a query function returns.
+ * @template Schema @template {PagedName<Schema>} Name
+ * @typedef {PagedItem<Schema, Name>} PagedItemOf */
+/** The type of a parameter that takes a key. It accepts `Key` only if a key template matches it.
+ * @template Schema, Key @typedef {KnownKey<Schema, Key>} KeyOf */
+/** The type of a parameter that takes a key or a pattern, and checks it as `KeyOf` does.
+ * @template Schema, Key @typedef {Known<Schema, Key>} PatternOf */
+/** What a watch reports: a Map for a pattern, and otherwise the key's value or undefined.
+ * @template Schema, Key @typedef {WatchedValue<Schema, Key>} ViewOf */
 /**
  * @typedef {{if_version?: string, if_exists?: boolean, ttl_ms?: number, ephemeral?: boolean,
  *   keep_ttl?: boolean, signal?: AbortSignal}} Options

@@ -5,7 +5,8 @@ import type { Database, NuntwistError, Problem, Query, Status } from "./nuntwist
 import type { PagedList, PagingOptions } from "./nuntwist.js";
 import type { PagedArguments, PagedItem, PagedName } from "./typed.js";
 import type { AnyDatabase, HasSchema, Known, StoredValue } from "./typed.js";
-import type { QueryArguments, QueryName, QueryResult, TypedQuery, WatchedValue } from "./typed.js";
+import type { CallParameters, FunctionArguments, FunctionResult } from "./typed.js";
+import type { QueryName, TypedQuery, WatchedValue } from "./typed.js";
 
 /** What `useWatch` returns. It is the same object until something in it changes. */
 export interface Watched<Data> {
@@ -119,10 +120,8 @@ export function useCall<Value = any>(
 export function useCall<Schema, Name extends QueryName<Schema> & string>(
   db: HasSchema<Schema> | Nothing,
   name: Name | Nothing,
-  ...rest: {} extends QueryArguments<Schema, Name>
-    ? [args?: QueryArguments<Schema, Name> | null, options?: HookOptions]
-    : [args: QueryArguments<Schema, Name> | null, options?: HookOptions]
-): WatchedCall<QueryResult<Schema, Name>>;
+  ...rest: CallParameters<FunctionArguments<Schema, Name> | null, HookOptions>
+): WatchedCall<FunctionResult<Schema, Name>>;
 
 /**
  * Page through a query function, and keep all loaded pages current.

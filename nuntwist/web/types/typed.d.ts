@@ -23,7 +23,7 @@ type Entry<S, K> = K extends string ? `?${K}` extends K ? Unchecked : Matching<P
 type Unmatched<S, K> = K extends string ? ([Entry<S, K>] extends [never] ? K : never) : never;
 /** `Given` if `K` matches a template, and else a sentence that the compiler shows in its error. */
 export type Known<S, K, Given = K> = [Unmatched<S, K>] extends [never] ? Given : `No template of the rules matches ${NoInfer<Unmatched<S, K>>}`;
-type KnownKey<S, K> = [Extract<K, `${string}*`>] extends [never] ? Known<S, K> : "This call takes a key, not a pattern";
+export type KnownKey<S, K> = [Extract<K, `${string}*`>] extends [never] ? Known<S, K> : "This call takes a key, not a pattern";
 type KnownPrefix<S, Prefix extends string> = Known<S, `${Prefix}${string}`, Prefix>;
 /** A value as it is read, with the fields that the node writes. */
 export type StoredValue<S, K> = Part<Entry<S, K>, "value">;
@@ -86,25 +86,28 @@ type KeyPatch<S, K> = "file" extends keyof StoredValue<S, K> ? StrictPatch<Accep
     } | null;
 }) : StrictPatch<Accepted<S, K>>;
 type Abortable = Pick<Options, "signal">;
-type Signature<S, Name> = Part<Part<S, "functions">, Name>;
+type Signature<S, Name> = Part<Part<S, "functions" | "queries">, Name>;
+/** The names of the transaction functions. */
+export type TransactionName<S> = keyof Part<S, "functions">;
 /** The names of the query functions. A schema without any has no `queries`. */
 export type QueryName<S> = S extends {
     queries: infer Queries;
 } ? keyof Queries : never;
-export type QueryArguments<S, Name> = Part<Part<Part<S, "queries">, Name>, "args">;
-export type QueryResult<S, Name> = Part<Part<Part<S, "queries">, Name>, "returns">;
 /** The names of the query functions and the transaction functions. */
-export type FunctionName<S> = QueryName<S> | keyof Part<S, "functions">;
-export type FunctionResult<S, Name> = QueryResult<S, Name> | Part<Signature<S, Name>, "returns">;
+export type FunctionName<S> = QueryName<S> | TransactionName<S>;
+export type FunctionArguments<S, Name> = Part<Signature<S, Name>, "args">;
+export type FunctionResult<S, Name> = Part<Signature<S, Name>, "returns">;
 /** The names of the query functions that return a page of results. */
-export type PagedName<S, Name = QueryName<S>> = Name extends string ? QueryResult<S, Name> extends {
+export type PagedName<S, Name = QueryName<S>> = Name extends string ? FunctionResult<S, Name> extends {
     items: unknown[];
     ids: string[];
     end: string;
 } ? Name : never : never;
-export type PagedArguments<S, Name> = Omit<QueryArguments<S, Name>, "page">;
-export type PagedItem<S, Name> = ElementOf<Part<QueryResult<S, Name>, "items">>;
-type CallArguments<Args> = {} extends Args ? [args?: Args, options?: Abortable] : [args: Args, options?: Abortable];
+export type PagedArguments<S, Name> = Omit<FunctionArguments<S, Name>, "page">;
+export type PagedItem<S, Name> = ElementOf<Part<FunctionResult<S, Name>, "items">>;
+/** The last parameters of a call. `args` may be omitted if the function requires no argument. The
+ * first form is outside the condition, which the compiler cannot evaluate in a generic wrapper. */
+export type CallParameters<Args, CallOptions = Abortable> = [args: Args, options?: CallOptions] | ({} extends Args ? [args?: Args, options?: CallOptions] : never);
 /** The methods of `Database` that a schema restricts. `Database` describes them in full. */
 interface TypedMethods<S> {
     /** The value of a key on the node; undefined if there is none. */
@@ -141,13 +144,13 @@ interface TypedMethods<S> {
         [Index in keyof Keys]: TypedOperation<S, Keys[Index]>;
     }, options?: Abortable): ReturnType<Database["transaction"]>;
     /** Run the command of a plugin. Commands are not in the schema. */
-    call<Name extends string>(name: Exclude<Name, keyof Part<S, "functions"> | QueryName<S>>, key: string, value?: any, options?: Abortable): Promise<any>;
+    call<Name extends string>(name: Exclude<Name, FunctionName<S>>, key: string, value?: any, options?: Abortable): Promise<any>;
     /** Run a function of the application, once and in order with the writes; returns its result. */
-    call<Name extends keyof Part<S, "functions">>(name: Name, ...rest: CallArguments<Part<Signature<S, Name>, "args">>): Promise<Part<Signature<S, Name>, "returns">>;
+    call<Name extends TransactionName<S>>(name: Name, ...rest: CallParameters<FunctionArguments<S, Name>>): Promise<FunctionResult<S, Name>>;
     /** Run a query function once; returns its result. */
-    readCall<Name extends QueryName<S>>(name: Name, ...rest: CallArguments<QueryArguments<S, Name>>): Promise<QueryResult<S, Name>>;
+    readCall<Name extends QueryName<S>>(name: Name, ...rest: CallParameters<FunctionArguments<S, Name>>): Promise<FunctionResult<S, Name>>;
     /** Watch the result of a query function; returns a function that ends the watch. */
-    watchCall<Name extends QueryName<S>>(name: Name, args: QueryArguments<S, Name>, callback: OnResult<QueryResult<S, Name>>, onError?: OnCallError): () => void;
+    watchCall<Name extends QueryName<S>>(name: Name, args: FunctionArguments<S, Name>, callback: OnResult<FunctionResult<S, Name>>, onError?: OnCallError): () => void;
     /** Page through a query function; returns a function that ends the watch. */
     watchPages<Name extends PagedName<S>>(name: Name, args: PagedArguments<S, Name>, options: PagingOptions, callback: (list: PagedList<PagedItem<S, Name>>) => void, onError?: OnCallError): () => void;
     /** Change a value with compare-and-set: `change` is called again after a concurrent write. */

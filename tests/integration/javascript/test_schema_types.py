@@ -194,6 +194,83 @@ db.call("leave", { room: id });
 (await db.call("sit", { room: id })).seat;
 """
 
+WRAPPERS = """
+import type { ArgumentsOf, QueryNameOf, TransactionNameOf } from "nuntwist";
+import type { PagedArgumentsOf, PagedItemOf, PagedList, PagedNameOf } from "nuntwist";
+import type { KeyOf, PatternOf, ViewOf } from "nuntwist";
+function call<Name extends TransactionNameOf<Schema>>(
+  name: Name, args: ArgumentsOf<Schema, Name>, signal?: AbortSignal,
+): Promise<ResultOf<Schema, Name>> {
+  return signal ? db.call(name, args, { signal }) : db.call(name, args);
+}
+function callOn<AnySchema, Name extends TransactionNameOf<AnySchema>>(
+  database: TypedDatabase<AnySchema>, name: Name, args: ArgumentsOf<AnySchema, Name>,
+): Promise<ResultOf<AnySchema, Name>> {
+  return database.call(name, args);
+}
+function readCall<Name extends QueryNameOf<Schema>>(
+  name: Name, args: ArgumentsOf<Schema, Name>,
+): Promise<ResultOf<Schema, Name>> {
+  return db.readCall(name, args);
+}
+function watchCall<Name extends QueryNameOf<Schema>>(
+  name: Name, args: ArgumentsOf<Schema, Name>, show: (result?: ResultOf<Schema, Name>) => void,
+) {
+  return db.watchCall(name, args, show);
+}
+function watchPages<Name extends PagedNameOf<Schema>>(
+  name: Name,
+  args: PagedArgumentsOf<Schema, Name>,
+  show: (list: PagedList<PagedItemOf<Schema, Name>>) => void,
+) {
+  return db.watchPages(name, args, {}, show);
+}
+function get<Key extends string>(
+  key: KeyOf<Schema, Key>,
+): Promise<ValueOf<Schema, Key> | undefined> {
+  return db.get(key);
+}
+function set<Key extends string>(key: KeyOf<Schema, Key>, value: InputOf<Schema, Key>) {
+  return db.set(key, value);
+}
+function watch<Key extends string>(
+  pattern: PatternOf<Schema, Key>, show: (view: ViewOf<Schema, Key>) => void,
+) {
+  return db.watch(pattern, show);
+}
+(await call("sit", { room: id }))[0].toFixed();
+(await callOn(db, "sit", { room: id }))[0].toFixed();
+call("leave", {});
+(await readCall("seated", { room: id }))[0].length;
+watchCall("total", {}, (total) => total?.toFixed());
+watchPages("scores", { game: id }, ({ items }) => items[0].toFixed());
+(await get(`rooms/${id}`))?.name.length;
+set(`rooms/${id}`, { name: "a" });
+watch("rooms/*", (rooms) => rooms.get(id)?.at.toFixed());
+"""
+
+WRONG_IN_WRAPPERS = """
+call("sitt", { room: id });
+call("seated", { room: id });
+call("sit", {});
+call("sit", { room: id, sead: 1 });
+(await call("sit", { room: id })).seat;
+callOn(db, "sit", { room: 1 });
+readCall("sit", { room: id });
+(await readCall("total", {})).length;
+watchCall("seated", { room: 1 }, () => {});
+watchPages("seated", { room: id }, () => {});
+watchPages("scores", { room: id }, () => {});
+watchPages("scores", { game: id }, ({ items }) => items[0].length);
+get(`room/${id}`);
+get("rooms/*");
+(await get(`rooms/${id}`))?.title;
+set(`rooms/${id}`, { name: 1 });
+watch("room/*", () => {});
+watch("rooms/*", (rooms) => rooms.get(id)?.title);
+<Name extends TransactionNameOf<Schema>>(name: Name) => db.call(name);
+"""
+
 RIGHT_IN_BINDINGS = """
 import { createCollection } from "@tanstack/db";
 import { useCall, usePages, useStatus, useUser, useWatch } from "nuntwist/react";
@@ -211,6 +288,22 @@ usePages(db, id ? "scores" : null, { game: id }).items[0].toFixed();
 useCall(db, id ? "total" : null).data?.toFixed();
 const rooms = createCollection(nuntwistCollectionOptions({ db, pattern: "rooms/*" }));
 rooms.insert({ id, name: "a" });
+function useResult<Name extends QueryNameOf<Schema>>(
+  name: Name, args: ArgumentsOf<Schema, Name> | null,
+): ResultOf<Schema, Name> | undefined {
+  return useCall(db, name, args).data;
+}
+function useItems<Name extends PagedNameOf<Schema>>(
+  name: Name, args: PagedArgumentsOf<Schema, Name>,
+): PagedItemOf<Schema, Name>[] {
+  return usePages(db, name, args).items;
+}
+function useView<Key extends string>(pattern: PatternOf<Schema, Key>) {
+  return useWatch(db, pattern).data;
+}
+useResult("seated", { room: id })?.[0].length;
+useItems("scores", { game: id })[0].toFixed();
+useView("rooms/*")?.get(id)?.at.toFixed();
 """
 
 WRONG_IN_BINDINGS = """
@@ -225,6 +318,9 @@ useWatch(db, id ? `rooms/${id}` : null).data?.title;
 useWatch(db, "rooms/*", { order_by: "name" });
 nuntwistCollectionOptions({ db, pattern: "room/*" });
 rooms.insert({ id, name: 1 });
+useResult("seated", {});
+useItems("scores", { game: id })[0].length;
+useView(`rooms/${id}`)?.title;
 """
 
 
@@ -244,13 +340,15 @@ def compile_page(folder: Path, *, rules: str, functions: str, page: str) -> None
 
 
 def test_the_types_of_the_npm_package_reject_each_invalid_call(tmp_path: Path) -> None:
-    page = RIGHT + refused(WRONG) + RIGHT_IN_BINDINGS + refused(WRONG_IN_BINDINGS)
+    page = RIGHT + WRAPPERS + RIGHT_IN_BINDINGS
+    page += refused(WRONG) + refused(WRONG_IN_WRAPPERS) + refused(WRONG_IN_BINDINGS)
     compile_page(tmp_path, rules=RULES, functions=FUNCTIONS, page=page)
 
 
 def test_the_declarations_that_a_node_serves_reject_each_invalid_call(tmp_path: Path) -> None:
     (tmp_path / "served.d.ts").write_bytes(module_response(b"/nuntwist.d.ts")[0])
-    page = RIGHT.replace('"nuntwist"', '"./served.js"') + refused(WRONG)
+    page = (RIGHT + WRAPPERS).replace('"nuntwist"', '"./served.js"')
+    page += refused(WRONG) + refused(WRONG_IN_WRAPPERS)
     compile_page(tmp_path, rules=RULES, functions=FUNCTIONS, page=page)
 
 
