@@ -1,7 +1,7 @@
 // Hooks for React. types/react.d.ts documents them, and docs/guide/react.md shows their use.
 
-import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "react";
-import { useSyncExternalStore, version } from "react";
+// Importing a hook by name would fail with an old React, before the check of its version below.
+import * as React from "react";
 import { copyOfData, shareInherited, shareUnchanged } from "./structural-sharing.js";
 import { addListener, keepSubscribed, watchFileUrl } from "./watching.js";
 import { invalid, isAboutRights } from "../errors.js";
@@ -33,6 +33,12 @@ import { checked, cloneOf, copyOf } from "../values.js";
  * @property {boolean} [isAwaited] Whether another such hook was rendered, and is not mounted yet.
  */
 
+const { useEffect, useLayoutEffect, useMemo, useRef, useState, useSyncExternalStore } = React;
+const REACT_MAJOR = parseInt(React.version);
+if (REACT_MAJOR < 18) {
+  throw new Error(`nuntwist/react needs React 18 or later, not ${React.version}`);
+}
+
 /** The groups of each database, by their arguments. @type {WeakMap<Database, Map<string, Group>>} */
 const groups = new WeakMap();
 
@@ -53,7 +59,7 @@ const EMPTY = {
 
 /** The kind of effect that runs before the browser draws a page that `Activity` reveals. React 18
  * warns of layout effects on a server, and needs none, because it has no `Activity`. */
-const useEffectBeforePaint = parseInt(version) >= 19 ? useLayoutEffect : useEffect;
+const useEffectBeforePaint = REACT_MAJOR >= 19 ? useLayoutEffect : useEffect;
 
 /** Serialise an option for comparison. Values that the client treats differently get different
  * texts.
@@ -343,13 +349,13 @@ export function useFileUrl(db, key) {
  * @param {Error | undefined} error
  */
 function useWarning(hook, subject, error) {
-  const lastWarning = useRef("");
+  const lastWarningRef = useRef("");
   useEffect(() => {
     if (!error) return;
     const call = typeof subject === "string" ? `${hook}("${subject}")` : hook;
     const warning = `nuntwist: ${call} failed: ${error.message}`;
-    if (warning !== lastWarning.current) console.warn(warning);
-    lastWarning.current = warning;
+    if (warning !== lastWarningRef.current) console.warn(warning);
+    lastWarningRef.current = warning;
   }, [hook, subject, error]);
 }
 

@@ -188,6 +188,8 @@ function persistOf(prefix, { db, pattern }) {
  */
 function syncOf(prefix, { db, pattern, query }, running) {
   return ({ collection, begin, write, commit, markReady, markError }) => {
+    // TanStack DB does not export its version, but old versions lack this function.
+    if (!markError) throw new Error("nuntwist/tanstack needs @tanstack/db 0.15 or later");
     if (!db) return;
     /** The values that the collection has, by key. @type {Map<string, Row>} */
     let synced = new Map();
