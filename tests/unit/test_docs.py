@@ -36,6 +36,7 @@ PAGES = sorted(
         *ROOT.glob("*.md"),
         *(ROOT / "docs").rglob("*.md"),
         ROOT / "examples" / "README.md",
+        ROOT / "nuntwist" / "web" / "README.md",
         *(ROOT / "benchmarks").glob("*.md"),
         ROOT / "tests/recorded/format_versions" / "README.md",
     ]

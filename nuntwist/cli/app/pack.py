@@ -28,7 +28,7 @@ def npm_package() -> bytes:
     root = Path(__file__).parents[2] / "web"
     manifest = json.loads((root / "package.json").read_bytes())
     paths = set()
-    for pattern in ("package.json", "LICENSE", *manifest["files"]):
+    for pattern in ("package.json", "LICENSE", "README.md", *manifest["files"]):
         for match in root.glob(pattern):
             paths.update([match, *match.rglob("*")])
     output = io.BytesIO()

@@ -1,19 +1,26 @@
-"""npm installs the package beside any version of its optional peers."""
+"""The contents of the npm package, its README, and its installation beside old peers."""
 
 from __future__ import annotations
 
+import io
 import json
+import os
+import re
 import shutil
 import subprocess
+import tarfile
 from pathlib import Path
 
 import pytest
 
 from nuntwist.cli.app.pack import PACKAGE_FILE, npm_package
-from tests.support.npm import run
+from tests.support.documents import blocks
+from tests.support.npm import WEB, run
+from tests.support.processes.harness import Process, wait_until
 
 pytestmark = pytest.mark.skipif(shutil.which("npm") is None, reason="npm is not installed")
 
+README = WEB / "README.md"
 OLD_PEERS = {"react": "16.14.0", "@tanstack/db": "0.5.0", "yjs": "13.5.0", "y-protocols": "1.0.0"}
 OLD_COLLECTION = """
 import { nuntwistCollectionOptions } from "nuntwist/tanstack";
@@ -42,9 +49,37 @@ def old_project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return project
 
 
-def test_the_client_loads_beside_old_peers(old_project: Path) -> None:
-    script = 'import { connect } from "nuntwist"; console.log(typeof connect);'
-    assert run(old_project, "node", "--input-type=module", "--eval", script) == "function\n"
+def test_npm_and_the_command_line_pack_the_same_files() -> None:
+    (packed,) = json.loads(run(WEB, "npm", "pack", "--dry-run", "--json"))
+    names = {f"package/{file['path']}" for file in packed["files"]}
+    assert "package/README.md" in names
+    with tarfile.open(fileobj=io.BytesIO(npm_package())) as archive:
+        assert set(archive.getnames()) == names
+
+
+def test_the_readme_lists_each_entry_point() -> None:
+    listed = re.findall(r'^\| `"nuntwist(.*?)"` ', README.read_text(), re.MULTILINE)
+    exports = json.loads((WEB / "package.json").read_text())["exports"]
+    assert [f".{path}" for path in listed] == list(exports)
+
+
+def test_the_example_of_the_readme_runs_beside_old_peers(old_project: Path, tmp_path: Path) -> None:
+    (example,) = blocks(README, "js")
+    output = tmp_path / "output"
+    # Node 20 has a WebSocket only with this option.
+    command = ["node", "--experimental-websocket", "visit.mjs"]
+    environment = os.environ | {"TOKEN": "app-token", "NO_COLOR": "1"}
+    with Process(tmp_path / "node") as node, output.open("w") as file:
+        node.create("app", "app-token")
+        address = "{}:{}".format(*node.address("HTTP"))
+        (old_project / "visit.mjs").write_text(example.replace("127.0.0.1:3013", address))
+        with subprocess.Popen(command, cwd=old_project, env=environment, stdout=file) as program:
+            try:
+                wait_until(lambda: output.read_text() == "visits: 1\n", "the first visit")
+                node.admin("use-db app app-token", "increment visits")
+                wait_until(lambda: output.read_text().endswith("visits: 2\n"), "the second visit")
+            finally:
+                program.kill()
 
 
 @pytest.mark.parametrize(
