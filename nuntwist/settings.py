@@ -395,7 +395,8 @@ class Settings:
     )
     presence_grace: float = setting(
         "NUN_PRESENCE_GRACE", seconds, "5",
-        "Seconds for which ephemeral keys remain after their connection was lost",
+        "Seconds for which ephemeral keys remain after the node has noticed that their connection"
+        " was lost. Noticing a silent client takes up to 35 s",
     )
     allowed_origins: tuple[str, ...] = setting(
         "NUN_ALLOWED_ORIGINS", origins, "",
