@@ -36,6 +36,7 @@ from nuntwist.client.connector import LAST_RETRY_SECONDS, Connector
 from nuntwist.client.errors import (
     TEMPORARY,
     Closed,
+    Forbidden,
     NotFound,
     NuntwistError,
     OutcomeUnknown,
@@ -467,6 +468,9 @@ class ClientConnection:
                         self._pause_writes(wait / 1000)
                     self._send_waiting()
                     return
+            elif isinstance(outcome, Forbidden) and self.requests.postpone_forbidden(message.id):
+                self._send_waiting()
+                return
             elif may_retry and not self._is_renewal(message.id):
                 if isinstance(outcome, Unavailable):
                     self.requests.not_done(message.id)

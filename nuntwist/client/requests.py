@@ -21,6 +21,7 @@ A pending request is in one :class:`RequestState`, which changes as follows::
     QUEUED               SENT, RESENT    its turn has come (_send_in_order)
     QUEUED               SENT, EARLY     it may skip a pause (_send_during_pause)
     SENT, RESENT, EARLY  QUEUED          a rate limit has refused it (postpone)
+    SENT, EARLY          QUEUED          it is forbidden in a pause (postpone_forbidden)
     SENT, RESENT, EARLY  QUEUED          an outage has begun (hold)
     SENT, RESENT, EARLY  QUEUED          the connection is lost (lost)
 
@@ -110,6 +111,8 @@ class PendingRequest:
     :ivar sent_at: when it was first sent; None if no attempt can have run.
     :ivar retry_token: the connection's retry token at the time ``sent_at``.
     :ivar is_held: whether the node has refused it during an outage, so that it waits for the end.
+    :ivar has_skipped: whether it is a read or a write whose attempt in flight is ahead of the
+        paused writes.
     """
 
     method: str
@@ -129,6 +132,7 @@ class PendingRequest:
     sent_at: float | None = None
     retry_token: str = ""
     is_held: bool = False
+    has_skipped: bool = False
 
     @property
     def may_be_done(self) -> bool:
@@ -318,9 +322,12 @@ class Requests:
                 continue
             if request.kind is not RequestKind.WRITE:
                 self._dequeue(request)
+                # Repeating a message would put it behind newer ones.
+                request.has_skipped = request.kind is RequestKind.READ
                 self._transmit(request, request.params, RequestState.SENT)
             elif not self._follows_write_of_its_key(request):
                 del self._skipping[request]
+                request.has_skipped = True
                 self._transmit(request, request.params, RequestState.EARLY)
 
     def _follows_write_of_its_key(self, request: PendingRequest) -> bool:
@@ -343,6 +350,7 @@ class Requests:
         for request in requests:
             request.state = RequestState.QUEUED
             request.id = 0
+            request.has_skipped = False
             if request.kind is RequestKind.WRITE:
                 self._write_places.add(request.place)
         last = max((request.place for request in requests), default=0)
@@ -463,6 +471,20 @@ class Requests:
         self._requeue([request])
         if request.once:
             self._max_in_flight = 1
+        return True
+
+    def postpone_forbidden(self, request_id: int | None) -> bool:
+        """Put a forbidden request back into the queue if it has skipped the paused writes, because
+        one of them may grant the right.
+
+        :return: False if the refusal is final.
+        """
+        request = self._sent.get(request_id or 0)
+        if request is None or not request.has_skipped:
+            return False
+        self.take(request_id)
+        request.sent_at = None
+        self._requeue([request])
         return True
 
     def withdraw(self, request: PendingRequest) -> None:

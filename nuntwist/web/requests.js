@@ -14,6 +14,7 @@
 //   queued               sent, resent    it is next in the queue (`#sendInOrder`)
 //   queued               sent, early     it may skip a pause (`#sendDuringPause`)
 //   sent, resent, early  queued          a rate limit has refused it (`#postpone`)
+//   sent, early          queued          it has skipped a pause, and is forbidden (`#postpone`)
 //   sent, resent, early  queued          an outage has begun (`#hold`)
 //   sent, resent, early  queued          the socket is lost (`lost`)
 //
@@ -53,9 +54,11 @@ import { WRITE_KINDS } from "./write_kinds.js";
  *   has sent the write. */
 /** A write as the outbox stores it. @typedef {Call & Attempts} StoredCall */
 /** @typedef {"queued" | "sent" | "resent" | "early"} RequestState */
-/** A pending call. With `isHeld`, the node has refused it during an outage.
+/** A pending call. With `isHeld`, the node has refused it during an outage. With `hasSkipped`, it
+ * is a read or a write whose attempt in flight is ahead of the paused writes.
  * @typedef {Call & Attempts & {id: number, stamp: number, state: RequestState, isHeld?: boolean,
- *   resolve: (result: any) => void, reject: (error: any) => void}} PendingRequest */
+ *   hasSkipped?: boolean, resolve: (result: any) => void, reject: (error: any) => void}}
+ *   PendingRequest */
 /** A write that has its sequence number. @typedef {PendingRequest & {once: number}} NumberedWrite */
 
 /** How long the node is guaranteed to recognise a retried write. A later retry states its age, from
@@ -118,7 +121,7 @@ export class Requests {
   /** The timer that ends the pause after a rate limit. @type {any} */
   #pause;
   /** The requests that were sent during a rate-limit pause on this socket, ahead of the paused
-   * writes. A write gets only one such attempt.
+   * writes. Each gets only one such attempt.
    * @type {WeakSet<PendingRequest>} */
   #triedEarly = new WeakSet();
   /** The present limit on writes in flight. A rate limit lowers it, and each response raises it. */
@@ -241,6 +244,8 @@ export class Requests {
     // A write that was sent ahead of the paused writes does not fail on a rate limit. Queue it
     // again, to be sent in normal order.
     if (request.state === "early" && kind === "rate_limited") return this.notDone(id, 0);
+    // One of the paused writes may grant the right.
+    if (request.hasSkipped && kind === "forbidden") return this.notDone(id, 0);
     this.waiting.delete(id);
     this.#queue.delete(request);
     if (!error) this.#outbox.remove(request);
@@ -373,7 +378,7 @@ export class Requests {
     request.reject(error);
   }
 
-  /** Queue a request that a rate limit has refused, and pause the writes.
+  /** Queue a request that the node has refused for now, and pause the writes.
    * @param {PendingRequest} request @param {number} pause in milliseconds */
   #postpone(request, pause) {
     // The node has just confirmed that no attempt of this write has run, so its age starts again.
@@ -486,6 +491,8 @@ export class Requests {
       if (request.state === "queued" && this.#maySkipPause(request, writtenKeys)) {
         this.#triedEarly.add(request);
         this.#transmit(request);
+        // Repeating a message would put it behind newer ones.
+        request.hasSkipped = request.method !== "publish";
       }
       if (isRead(request)) continue;
       for (const { key } of request.params.operations ?? [request.params]) writtenKeys.add(key);
@@ -496,12 +503,12 @@ export class Requests {
    * @param {PendingRequest} request
    * @param {Set<string>} writtenKeys the keys of the writes before it */
   #maySkipPause(request, writtenKeys) {
+    if (this.#triedEarly.has(request)) return false;
     // The read of an `update` must see the earlier writes.
     if (isRead(request)) return !request.isUpdate;
     if (request.method === "publish") return true;
     if (!needsNumber(request) || !isPresenceWrite(request) || request.isThrottled) return false;
-    if (request.sent || this.#triedEarly.has(request)) return false;
-    return !writtenKeys.has(request.params.key);
+    return !request.sent && !writtenKeys.has(request.params.key);
   }
 
   /** Build the extra request parameters, such as the sequence number, that let the node run a write
@@ -536,6 +543,7 @@ export class Requests {
       this.#fail(request, sent && once ? failure("outcome_unknown", error.message) : error);
       return false;
     }
+    request.hasSkipped = false;
     if (!needsNumber(request)) request.state = "sent";
     else if (!once) request.state = "early";
     else request.state = sent ? "resent" : "sent";

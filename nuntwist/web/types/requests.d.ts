@@ -74,6 +74,7 @@ export type PendingRequest = Call & Attempts & {
     stamp: number;
     state: RequestState;
     isHeld?: boolean;
+    hasSkipped?: boolean;
     resolve: (result: any) => void;
     reject: (error: any) => void;
 };
