@@ -1,6 +1,6 @@
 // Sends the messages of `publish`, which the node passes on and does not store.
 
-import { THROTTLE_MS } from "./throttle.js";
+import { MAX_UNANSWERED, THROTTLE_MS } from "./throttle.js";
 
 /** @import { ClientConnection } from "./connection.js" */
 /** @import { Requests } from "./requests.js" */
@@ -9,9 +9,11 @@ import { THROTTLE_MS } from "./throttle.js";
 export class Publisher {
   #connection;
   #requests;
-  /** The throttled keys, each with its next message, if any.
+  /** The throttled keys whose interval is running, each with its next message, if any.
    * @type {Map<string, {send: () => void, drop: () => void} | undefined>} */
-  #published = new Map();
+  #intervals = new Map();
+  /** How many throttled messages of each key have no response. @type {Map<string, number>} */
+  #unanswered = new Map();
 
   /** @param {ClientConnection} connection @param {Requests} requests */
   constructor(connection, requests) {
@@ -31,22 +33,46 @@ export class Publisher {
    * @returns {Promise<void>} */
   async publishThrottled(params, signal) {
     const { key } = params;
-    if (!this.#connection.isReady || this.#connection.isPaused) return;
-    if (this.#published.has(key)) {
-      this.#published.get(key)?.drop();
+    if (!this.#isOnline) return;
+    if (this.#intervals.has(key)) {
+      this.#intervals.get(key)?.drop();
       return new Promise((resolve) => {
         const send = () => resolve(this.publishThrottled(params, signal));
-        this.#published.set(key, { send, drop: resolve });
+        this.#intervals.set(key, { send, drop: resolve });
       });
     }
-    this.#published.set(key, undefined);
+    this.#intervals.set(key, undefined);
+    this.#awaitInterval(key);
+    this.#count(key, 1);
+    try {
+      await this.publish(params, signal);
+    } catch (/** @type {any} */ error) {
+      if (error.kind !== "outcome_unknown" && error !== this.#connection.ended) throw error;
+    } finally {
+      this.#count(key, -1);
+    }
+  }
+
+  get #isOnline() {
+    return this.#connection.isReady && !this.#connection.isPaused;
+  }
+
+  /** Send the next message of a key after its interval. Further intervals follow while too many of
+   * its messages have no response. @param {string} key */
+  #awaitInterval(key) {
     setTimeout(() => {
-      const next = this.#published.get(key);
-      this.#published.delete(key);
+      const isStalled = (this.#unanswered.get(key) ?? 0) >= MAX_UNANSWERED;
+      if (isStalled && this.#isOnline) return this.#awaitInterval(key);
+      const next = this.#intervals.get(key);
+      this.#intervals.delete(key);
       next?.send();
     }, THROTTLE_MS);
-    await this.publish(params, signal).catch((error) => {
-      if (error.kind !== "outcome_unknown" && error !== this.#connection.ended) throw error;
-    });
+  }
+
+  /** @param {string} key @param {number} change */
+  #count(key, change) {
+    const count = (this.#unanswered.get(key) ?? 0) + change;
+    if (count) this.#unanswered.set(key, count);
+    else this.#unanswered.delete(key);
   }
 }

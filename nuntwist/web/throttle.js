@@ -8,9 +8,9 @@ import { isObject } from "./values.js";
 
 /** With `throttle`, one write or message of a key is sent in this interval. */
 export const THROTTLE_MS = 50;
-/** A key waits while this many of its writes have no response, so that a slow line does not fill
- * with outdated values. */
-const MAX_UNANSWERED = 10;
+/** A key waits while this many of its writes or messages have no response, so that a slow line does
+ * not fill with outdated values. */
+export const MAX_UNANSWERED = 10;
 /** This many writes of a key within BURST_MS are a burst, for which the console suggests the
  * option. */
 const BURST_WRITES = 3;

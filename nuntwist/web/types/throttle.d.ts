@@ -2,6 +2,9 @@ import type { Call, PendingRequest } from "./requests.js";
 /** @import { Call, PendingRequest } from "./requests.js" */
 /** With `throttle`, one write or message of a key is sent in this interval. */
 export declare const THROTTLE_MS = 50;
+/** A key waits while this many of its writes or messages have no response, so that a slow line does
+ * not fill with outdated values. */
+export declare const MAX_UNANSWERED = 10;
 /** Throw `invalid` if the parameters of a throttled write cannot be combined with others.
  * @param {string} method @param {any} params */
 export declare const checkThrottled: (method: string, params: any) => void;

@@ -1,4 +1,4 @@
-// The option `throttle` of `set` and `merge`, with a fake clock.
+// The option `throttle` of `set`, `merge` and `publish`, with a fake clock.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { merged } from "../../../nuntwist/web/values.js";
@@ -232,4 +232,38 @@ test("a line that is too slow gets at most ten values of a key, and then the new
   assert.equal(node.requests.length, 10);
   await node.respond({});
   assert.deepEqual(node.requests.at(-1).params.value, { x: 30 });
+});
+
+/** Publish 40 positions of a cursor in 2 s, during which the node does not respond. */
+async function stall(page) {
+  const calls = [];
+  for (let x = 1; x <= 40; x++) {
+    calls.push(page.db.publish("cursor", x, THROTTLE));
+    await page.wait(50);
+  }
+  return calls;
+}
+
+test("after a stall, publish sends the newest message and not all that it has skipped", async (t) => {
+  const page = await canvas(t);
+  const calls = await stall(page);
+  assert.deepEqual(page.node.requests.map(({ params }) => params.value), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
+  page.db.publish("other", 1, THROTTLE);
+  assert.equal(page.node.requests.length, 11);
+  while (page.node.requests.length) await page.node.respond({});
+  await page.wait(50);
+  assert.deepEqual(page.node.requests.map(({ params }) => params.value), [40]);
+  await page.node.respond({});
+  await Promise.all(calls);
+});
+
+test("a message that waits during a stall is dropped with the connection", async (t) => {
+  const page = await canvas(t);
+  const calls = await stall(page);
+  await page.node.reconnect(t);
+  await calls.at(-1);
+  await page.node.respond({ user: "ann", time: 0, rights: "rules" });
+  await page.wait(50);
+  page.db.publish("cursor", 41, THROTTLE);
+  assert.deepEqual(page.taken().filter(([method]) => method === "publish"), [["publish", "cursor", 41]]);
 });
