@@ -39,6 +39,8 @@ class EphemeralKeys:
         self._own: dict[str, _EphemeralKey] = {}
         self._unrenewed: dict[str, None] = {}
         self._refused: dict[str, None] = {}
+        # The pending merges whose patches were part of a refused renewal.
+        self._suspects: set[PendingRequest] = set()
 
     def record(self, request: PendingRequest, result: Body) -> None:
         """Update the remembered ephemeral keys after a successful write."""
@@ -104,47 +106,70 @@ class EphemeralKeys:
     def renew(self) -> None:
         """Set the keys marked for renewal again, except those with a pending write.
 
-        A pending merge needs the key, so it is a reason to wait only if its request has a
-        condition: the renewal would change the version, or store a patch that the node has refused.
+        A pending merge needs the key, so it is a reason to wait only if the node may have refused
+        it, or if its request has a condition: the renewal would store its patch, or change the
+        version.
         """
         if not self._unrenewed:
             return
+        writes = [request for request in self._requests if request.kind is RequestKind.WRITE]
+        self._suspects.intersection_update(writes)
         busy = set()
-        sent_merges = []
-        writes = (request for request in self._requests if request.kind is RequestKind.WRITE)
         for request in writes:
-            has_condition = request.has_condition
+            is_doubtful = request.has_condition or request in self._suspects
             for operation in request.operations:
-                if has_condition or operation["op"] != "merge":
+                if is_doubtful or operation["op"] != "merge":
                     busy.add(operation.get("key"))
-                elif request.may_be_done:
-                    sent_merges.append(operation)
+        # A first attempt in flight runs before the renewal, and fails if the key is missing.
+        retried = [
+            request
+            for request in writes
+            if request.may_be_done and request.state in (RequestState.QUEUED, RequestState.RESENT)
+        ]
         for key in [unrenewed for unrenewed in self._unrenewed if unrenewed not in busy]:
-            del self._unrenewed[key]
-            own = self._own.get(key)
-            if own is None:
-                continue
-            params: dict[str, Any] = {"key": key, "ephemeral": True, "renew": True}
-            if own.value:
-                params["value"] = own.value
-            if own.until is not None:
-                params["ttl_ms"] = round((own.until - self._seconds()) * 1000)
-            # A merge that has run on the previous connection does not run again.
-            for merge in (sent for sent in sent_merges if sent["key"] == key):
+            self._renew_key(key, retried)
+
+    def _renew_key(self, key: str, retried: list[PendingRequest]) -> None:
+        """Set one key again. ``retried`` has the writes that may have run on an earlier
+        connection."""
+        del self._unrenewed[key]
+        own = self._own.get(key)
+        if own is None:
+            return
+        params: dict[str, Any] = {"key": key, "ephemeral": True, "renew": True}
+        if own.value:
+            params["value"] = own.value
+        if own.until is not None:
+            params["ttl_ms"] = round((own.until - self._seconds()) * 1000)
+        merges = []
+        # A merge that has run on the previous connection does not run again.
+        for request in retried:
+            for merge in (sent for sent in request.operations if sent.get("key") == key):
                 if own.value:
                     params["value"] = _merged(params["value"], merge["value"])
                 if merge.get("ttl_ms"):
                     params["ttl_ms"] = merge["ttl_ms"]
-            self._requests.ask("set", params, partial(self._renewed, key, own))
+                merges.append(request)
+        self._requests.ask("set", params, partial(self._renewed, key, own, merges))
 
-    def _renewed(self, key: str, own: _EphemeralKey, outcome: Body | NuntwistError) -> None:
-        if isinstance(outcome, Forbidden):
-            # Remember the key, because the user may be allowed to write it after the next login.
+    def _renewed(
+        self,
+        key: str,
+        own: _EphemeralKey,
+        merges: list[PendingRequest],
+        outcome: Body | NuntwistError,
+    ) -> None:
+        if not isinstance(outcome, NuntwistError):
             return
         if isinstance(outcome, TEMPORARY):
             self._refused[key] = None
-        elif isinstance(outcome, NuntwistError) and self._own.get(key) is own:
-            # The key has expired, or another session has overwritten it.
+        elif merges:
+            # The node may object only to a patch, so try again when the merges have their outcomes.
+            self._suspects.update(merges)
+            self._unrenewed[key] = None
+        elif not isinstance(outcome, Forbidden) and self._own.get(key) is own:
+            # The key has expired, or another session has overwritten it. A forbidden key is kept,
+            # because the next login may bring the right back.
             del self._own[key]
 
 

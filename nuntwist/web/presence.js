@@ -29,6 +29,9 @@ export class EphemeralKeys {
    * keeps them.
    * @type {Set<string>} */
   #unrenewed = new Set();
+  /** The pending merges whose patches were part of a refused renewal.
+   * @type {WeakSet<PendingRequest>} */
+  #suspects = new WeakSet();
   /** The keys that will be ephemeral once all pending writes have run; undefined if the set must be
    * recomputed.
    * @type {Set<string> | undefined} */
@@ -105,45 +108,62 @@ export class EphemeralKeys {
     }
   }
 
-  /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending merge
-   * needs the key, so it is a reason to wait only if its request has a condition: the renewal would
-   * change the version, or store a patch that the node has refused. */
+  /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending
+   * merge needs the key, so it is a reason to wait only if the node may have refused it, or if its
+   * request has a condition: the renewal would store its patch, or change the version. */
   renew() {
     if (!this.#unrenewed.size) return;
     const requests = [...this.#requests.waiting.values()];
     const written = new Set();
-    for (const operations of requests.map(operationsOf)) {
-      const isConditional = operations.some(hasCondition);
-      for (const { op, key } of operations) if (isConditional || op !== "merge") written.add(key);
+    for (const request of requests) {
+      const operations = operationsOf(request);
+      const isDoubtful = operations.some(hasCondition) || this.#suspects.has(request);
+      for (const { op, key } of operations) if (isDoubtful || op !== "merge") written.add(key);
     }
-    for (const key of this.#unrenewed) {
-      if (written.has(key)) continue;
-      this.#unrenewed.delete(key);
-      const own = this.owned.get(key);
-      if (!own) continue;
-      let { value } = own;
-      let ttl_ms = own.until ? own.until - Date.now() : undefined;
-      // A merge that has run on the previous socket does not run again.
-      for (const sent of requests.filter((request) => request.sent).flatMap(operationsOf)) {
-        if (sent.key !== key) continue;
-        if (value !== undefined) value = merged(value, sent.value);
-        ttl_ms = sent.ttl_ms ?? ttl_ms;
+    // A first attempt that is in flight runs before the renewal, and fails if the key is missing.
+    const retried = requests.filter(
+      ({ sent, state }) => state === "resent" || (sent && state === "queued"),
+    );
+    for (const key of this.#unrenewed) if (!written.has(key)) this.#renewKey(key, retried);
+  }
+
+  /** @param {string} key
+   * @param {PendingRequest[]} retried the requests that may have run on an earlier socket */
+  #renewKey(key, retried) {
+    this.#unrenewed.delete(key);
+    const own = this.owned.get(key);
+    if (!own) return;
+    let { value } = own;
+    let ttl_ms = own.until ? own.until - Date.now() : undefined;
+    /** @type {PendingRequest[]} */
+    const merges = [];
+    // A merge that has run on the previous socket does not run again.
+    for (const request of retried) {
+      for (const merge of operationsOf(request).filter((operation) => operation.key === key)) {
+        if (value !== undefined) value = merged(value, merge.value);
+        ttl_ms = merge.ttl_ms ?? ttl_ms;
+        merges.push(request);
       }
-      /** @type {WriteParams} */
-      const params = { key, value, ttl_ms, ephemeral: true, renew: true };
-      this.#connection.ask("set", params).catch((error) => {
-        if (isTemporary(error)) {
-          setTimeout(() => {
-            this.#unrenewed.add(key);
-            this.#requests.send();
-          }, RENEW_MS);
-        } else if (error.kind !== "forbidden" && this.owned.get(key) === own) {
-          // The key has expired, or another session has overwritten it. A forbidden key is kept,
-          // because the next login may bring the right back.
-          this.owned.delete(key);
-          this.dropClaims();
-        }
-      });
     }
+    const repeat = () => {
+      this.#unrenewed.add(key);
+      this.#requests.send();
+    };
+    /** @type {WriteParams} */
+    const params = { key, value, ttl_ms, ephemeral: true, renew: true };
+    this.#connection.ask("set", params).catch((error) => {
+      if (isTemporary(error)) {
+        setTimeout(repeat, RENEW_MS);
+      } else if (merges.length) {
+        // The node may object only to a patch, so try again when the merges have their outcomes.
+        for (const merge of merges) this.#suspects.add(merge);
+        repeat();
+      } else if (error.kind !== "forbidden" && this.owned.get(key) === own) {
+        // The key has expired, or another session has overwritten it. A forbidden key is kept,
+        // because the next login may bring the right back.
+        this.owned.delete(key);
+        this.dropClaims();
+      }
+    });
   }
 }

@@ -25,8 +25,8 @@ export declare class EphemeralKeys {
     /** Record what a request has done to the ephemeral keys.
      * @param {PendingRequest} request @param {AnyResult} result */
     record(request: PendingRequest, result: AnyResult): void;
-    /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending merge
-     * needs the key, so it is a reason to wait only if its request has a condition: the renewal would
-     * change the version, or store a patch that the node has refused. */
+    /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending
+     * merge needs the key, so it is a reason to wait only if the node may have refused it, or if its
+     * request has a condition: the renewal would store its patch, or change the version. */
     renew(): void;
 }
