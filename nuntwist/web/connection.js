@@ -33,7 +33,8 @@
 //   any but the last   ended          the session is closed, refused or replaced (`end`)
 //   any before frozen  waiting        the attempt or the WebSocket has failed (`reconnect`)
 //
-// The renewal of a token changes no phase. It only holds requests back until it has its response.
+// A repeated login, which renews the token or gets the node's time, changes no phase. It only holds
+// requests back until it has its response.
 
 import { Connector, LAST_RETRY_MS } from "./connector.js";
 import { failure, isTemporary, NuntwistError, safely } from "./errors.js";
@@ -62,7 +63,7 @@ import { decode, encode, publicName, random } from "./values.js";
  *   Nothing is sent until the promise is fulfilled.
  * @property {() => void} onOtherUser A login returned a different user, so the session must end.
  * @property {(error: NuntwistError) => void} onRefusal A login was refused, and will be retried.
- * @property {() => void} onRenewal A token refresh has finished, so writes may be sent again.
+ * @property {() => void} onRenewal A repeated login has ended, so writes may be sent again.
  * @property {() => void} onResume An outage has ended, and the socket has survived it.
  * @property {(changes: Changes) => void} onChanges
  * @property {(message: Published) => void} onPublished
@@ -101,19 +102,21 @@ export class ClientConnection {
   retryToken;
   /** The error that ended the connection for good. @type {NuntwistError | undefined} */
   ended;
+  clock = new NodeClock();
 
   #settings;
   #events;
   #users;
   #tokens;
   #connector;
-  #clock = new NodeClock();
   /** @type {Phase} */
   #phase = "waiting";
   /** It exists from the phase `opening` until the next disconnect. @type {WebSocket | undefined} */
   #socket;
-  /** Whether a renewal is in flight. Requests wait for it, because it may return another user. */
-  #isRenewing = false;
+  /** How many repeated logins are in flight. Requests wait, since these may return another user. */
+  #renewals = 0;
+  /** Whether the login is being repeated to get the node's time, or was repeated in vain. */
+  #hasAskedTime = false;
   /** The messages that have arrived in the phase `checkingUser`. @type {WireMessage[]} */
   #unchecked = [];
   /** The token of the login on this socket: undefined before the login, and empty unless it is a
@@ -187,7 +190,7 @@ export class ClientConnection {
 
   /** Whether a request that is sent now is certain to run as `user`. */
   get canRead() {
-    return this.isReady && !this.#isRenewing;
+    return this.isReady && !this.#renewals;
   }
 
   /** Whether a new socket waits for a login that is likely to succeed. */
@@ -208,7 +211,7 @@ export class ClientConnection {
    * @param {Login} login */
   assume({ user, ahead }) {
     this.user = user;
-    this.#clock.wallOffset = ahead;
+    this.clock.wallOffset = ahead;
   }
 
   /** Generate 32 random hexadecimal digits. */
@@ -218,7 +221,7 @@ export class ClientConnection {
 
   /** Estimate the node's time, in milliseconds. */
   now() {
-    return this.#clock.now(this.isReady);
+    return this.clock.now(this.isReady);
   }
 
   /** Listen to an event of the browser until the connection ends.
@@ -470,7 +473,7 @@ export class ClientConnection {
     this.#tokens.markStale();
     const isFirst = this.#phase === "open";
     if (isFirst) this.#phase = "loggingIn";
-    else this.#isRenewing = true;
+    else this.#renewals++;
     try {
       /** @type {LoginParams} */
       const params = { database, token, user, session: this.secret, client: "pause" };
@@ -479,7 +482,8 @@ export class ClientConnection {
       const response = await asking;
       if (socket !== this.#socket) return;
       this.#balancer?.loggedIn(response.node);
-      const clock = new NodeClock(response.time);
+      this.clock.loggedIn(response.time);
+      this.#hasAskedTime = false;
       if (response.token && !given) {
         const isSaved = await this.#users.keepToken(response.token, token);
         if (socket !== this.#socket) return;
@@ -489,7 +493,7 @@ export class ClientConnection {
       const login = {
         user: response.user,
         roles: response.roles ?? [],
-        ahead: clock.wallOffset,
+        ahead: this.clock.wallOffset,
       };
       this.#users.keepLogin(this.#settings, login);
       if (this.user !== undefined && login.user !== this.user) return this.#events.onOtherUser();
@@ -499,10 +503,9 @@ export class ClientConnection {
       this.retryToken = response.retry_token;
       this.#retryTokenAt = Date.now();
       this.#token = (response.roles && (response.token ?? token)) ?? "";
-      this.#clock = clock;
       await this.#events.onUser(login.user, login.roles);
     } finally {
-      if (socket === this.#socket) this.#isRenewing = false;
+      if (!isFirst && socket === this.#socket) this.#renewals--;
     }
   }
 
@@ -551,6 +554,14 @@ export class ClientConnection {
     this.#tokens.retryRenewal(() => this.#renew(expires, retries + 1), expires, retries);
   }
 
+  /** Get the node's time again. Only a login returns it, so repeat the last one, which keeps the
+   * watches and the ephemeral keys. If that is refused, the estimate stays as it is. */
+  async #askTime() {
+    this.#hasAskedTime = true;
+    await this.#sendToken(this.#socket, this.#tokens.given).catch(() => {});
+    this.#events.onRenewal();
+  }
+
   /** Wait until the node has its engine again, or another node is ready.
    * @param {number} spread the time over which clients spread their checks, in milliseconds */
   #beginOutage(spread) {
@@ -589,6 +600,7 @@ export class ClientConnection {
     this.#idle.restart();
     if (this.#phase === "checkingUser") this.#unchecked.push(message);
     else this.#handle(message);
+    if (this.canWrite && !this.#hasAskedTime && this.clock.hasDiverged) this.#askTime();
   }
 
   /** @param {WireMessage} message */
@@ -679,7 +691,7 @@ export class ClientConnection {
     this.#outage = undefined;
     this.#tokens.cancel();
     this.#token = undefined;
-    this.#isRenewing = false;
+    this.#renewals = 0;
     this.#unchecked = [];
     this.#asked.clear();
     this.#events.onDisconnect();

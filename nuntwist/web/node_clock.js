@@ -1,24 +1,43 @@
-// An estimate of the node's time. The Python client has the same, in nuntwist/client/node_clock.py.
+// Estimates the time of the node from the two clocks of the device.
+//
+// The *wall clock*, `Date.now()`, jumps when it is corrected. The *steady clock*,
+// `performance.now()`, never jumps, but stops while the device sleeps. When the two diverge, only
+// the node can tell what has happened, so the connection then asks it for the time again.
+//
+// The Python client has the same class, in nuntwist/client/node_clock.py.
 
-/** The node's time as the last login has returned it, advanced by a clock of the device. */
+/** If the clocks of the device diverge by more, the client asks the node for the time. */
+const MAX_DIVERGENCE_MS = 1000;
+
+/** The clocks of one session. All times are in milliseconds. */
 export class NodeClock {
-  /** The node's time minus `Date.now()`, in milliseconds. A later visit starts with this offset. */
+  /** The node's time minus that of the wall clock. A later visit starts with this offset. */
   wallOffset = 0;
-  /** The node's time minus `performance.now()`. */
+  /** The node's time minus that of the steady clock. */
   #steadyOffset = 0;
+  #slept = 0;
 
-  /** @param {number} [time] the node's present time, in milliseconds since 1970 */
-  constructor(time) {
-    if (time === undefined) return;
+  /** Whether the device has slept, or its clock was corrected, since the last login. */
+  get hasDiverged() {
+    return Math.abs(this.now(true) - this.now(false)) > MAX_DIVERGENCE_MS;
+  }
+
+  /** Record the time that the node has given in a login. @param {number} time */
+  loggedIn(time) {
+    if (this.hasDiverged) this.#slept += Math.max(0, time - this.now(true));
     this.wallOffset = time - Date.now();
     this.#steadyOffset = time - performance.now();
   }
 
-  /** Estimate the node's time, in milliseconds. While online, use `performance.now()`, which
-   * ignores changes of the system clock. While offline, use `Date.now()`, because
-   * `performance.now()` stops while the device sleeps.
+  /** Estimate the node's time. An offline device may sleep, so it follows the wall clock.
    * @param {boolean} isOnline */
   now(isOnline) {
     return isOnline ? performance.now() + this.#steadyOffset : Date.now() + this.wallOffset;
+  }
+
+  /** Read a clock for durations. It ignores corrections, and includes a sleep once a login has
+   * confirmed it. */
+  elapsed() {
+    return Math.round(performance.now() + this.#slept);
   }
 }

@@ -19,7 +19,7 @@ const endsLifetime = (op, keep_ttl) => !(keep_ttl ?? !writeKindOf({ op })?.repla
 /** Tracks the ephemeral keys of the session, and restores them after a reconnect. */
 export class EphemeralKeys {
   /** The session's ephemeral keys. `value` is undefined if it is unknown. `until` is the expiry
-   * time, or 0 if the key does not expire.
+   * time on the clock `elapsed`, or 0 if the key does not expire.
    * @type {Map<string, {value: any, until: number}>} */
   owned = new Map();
 
@@ -93,8 +93,9 @@ export class EphemeralKeys {
       if (!writeKindOf({ op })?.argument || !(own || ephemeral)) continue;
       if (op === "merge") next = own?.value === undefined ? undefined : merged(own.value, value);
       let until = own?.until ?? 0;
-      const keepsExpiry = op === "increment" && keep_ttl && until > Date.now();
-      if (ttl_ms && !keepsExpiry) until = Date.now() + ttl_ms;
+      const keepsExpiry =
+        op === "increment" && keep_ttl && until > this.#connection.clock.elapsed();
+      if (ttl_ms && !keepsExpiry) until = this.#connection.clock.elapsed() + ttl_ms;
       this.owned.set(key, { value: next, until });
       // Recompute the predicted set of ephemeral keys if it lacks this key. That can happen because
       // `claim` runs before `add` has generated its key, and is not called for `update`.
@@ -134,7 +135,7 @@ export class EphemeralKeys {
     const own = this.owned.get(key);
     if (!own) return;
     let { value } = own;
-    let ttl_ms = own.until ? own.until - Date.now() : undefined;
+    let ttl_ms = own.until ? own.until - this.#connection.clock.elapsed() : undefined;
     /** @type {PendingRequest[]} */
     const merges = [];
     // A merge that has run on the previous socket does not run again.

@@ -1,4 +1,5 @@
 import { NuntwistError } from "./errors.js";
+import { NodeClock } from "./node_clock.js";
 import type { Problem, Settings, Status } from "./nuntwist.js";
 import type { Login, Users } from "./users.js";
 import type { Changes, LoginResult } from "./wire.js";
@@ -34,7 +35,7 @@ export type ConnectionEvents = {
      */
     onRefusal: (error: NuntwistError) => void;
     /**
-     * A token refresh has finished, so writes may be sent again.
+     * A repeated login has ended, so writes may be sent again.
      */
     onRenewal: () => void;
     /**
@@ -95,6 +96,7 @@ export declare class ClientConnection {
     retryToken: string | undefined;
     /** The error that ended the connection for good. @type {NuntwistError | undefined} */
     ended: NuntwistError | undefined;
+    clock: NodeClock;
     /** @param {Settings & {url: string[]}} settings @param {Users} users
      * @param {Login | undefined} assumed what the first login is expected to return
      * @param {ConnectionEvents} events */

@@ -1,13 +1,16 @@
-/** The node's time as the last login has returned it, advanced by a clock of the device. */
+/** The clocks of one session. All times are in milliseconds. */
 export declare class NodeClock {
     #private;
-    /** The node's time minus `Date.now()`, in milliseconds. A later visit starts with this offset. */
+    /** The node's time minus that of the wall clock. A later visit starts with this offset. */
     wallOffset: number;
-    /** @param {number} [time] the node's present time, in milliseconds since 1970 */
-    constructor(time?: number);
-    /** Estimate the node's time, in milliseconds. While online, use `performance.now()`, which
-     * ignores changes of the system clock. While offline, use `Date.now()`, because
-     * `performance.now()` stops while the device sleeps.
+    /** Whether the device has slept, or its clock was corrected, since the last login. */
+    get hasDiverged(): boolean;
+    /** Record the time that the node has given in a login. @param {number} time */
+    loggedIn(time: number): void;
+    /** Estimate the node's time. An offline device may sleep, so it follows the wall clock.
      * @param {boolean} isOnline */
     now(isOnline: boolean): number;
+    /** Read a clock for durations. It ignores corrections, and includes a sleep once a login has
+     * confirmed it. */
+    elapsed(): number;
 }

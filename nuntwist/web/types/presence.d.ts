@@ -5,7 +5,7 @@ import type { AnyResult } from "./wire.js";
 export declare class EphemeralKeys {
     #private;
     /** The session's ephemeral keys. `value` is undefined if it is unknown. `until` is the expiry
-     * time, or 0 if the key does not expire.
+     * time on the clock `elapsed`, or 0 if the key does not expire.
      * @type {Map<string, {value: any, until: number}>} */
     owned: Map<string, {
         value: any;
