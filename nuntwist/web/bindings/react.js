@@ -196,7 +196,7 @@ function watchStore(db, start, texts, history, { share = shareInherited(), isPri
     current = read();
     if (groupName) membership = joinGroup(db, groupName);
     watch = keepSubscribed(db, start, {
-      tell: (data, _changed, prefixes, metadata) =>
+      onResult: (data, _changed, prefixes, metadata) =>
         show({ data: share(current.data, data), prefixes, ...metadata }),
       onError: (error) => show({ error }),
       onOtherUser: () => show({ loading: true }),
@@ -259,7 +259,7 @@ export function useWatch(db, pattern, options) {
   const start =
     pattern == null
       ? undefined
-      : (db, tell, onError) => db.watch(pattern, /** @type {any} */ (query), tell, onError);
+      : (db, onResult, onError) => db.watch(pattern, /** @type {any} */ (query), onResult, onError);
   const result = useResult(db, start, texts, { keepPreviousData });
   useWarning("useWatch", pattern, result.error);
   return result;
@@ -277,12 +277,12 @@ export function useCall(db, name, args = {}, options) {
   /** @type {Subscribe | undefined} */
   let start;
   if (name != null && args !== null) {
-    start = (db, /** @type {Function} */ tell, onError) => {
+    start = (db, /** @type {Function} */ onResult, onError) => {
       checked({}, options, "keepPreviousData");
       return db.watchCall(
         name,
         args,
-        (value, metadata) => tell(value, undefined, undefined, metadata),
+        (value, metadata) => onResult(value, undefined, undefined, metadata),
         onError,
       );
     };
@@ -303,13 +303,13 @@ export function usePages(db, name, args = {}, options) {
   /** @type {Subscribe | undefined} */
   let start;
   if (name != null && args !== null) {
-    start = (db, /** @type {Function} */ tell, onError) =>
+    start = (db, /** @type {Function} */ onResult, onError) =>
       db.watchPages(
         name,
         args,
         options ?? {},
         // Only a refusal of access replaces the list, and is retried like that of any other hook.
-        (list) => (list.error && isAboutRights(list.error)) || tell(list),
+        (list) => (list.error && isAboutRights(list.error)) || onResult(list),
         (error, isSubscribed) => isAboutRights(error) && onError(error, isSubscribed),
       );
   }
@@ -336,7 +336,7 @@ function shareItems(previous, next) {
 export function useFileUrl(db, key) {
   /** @type {Subscribe | undefined} */
   const start =
-    key == null ? undefined : (db, tell, onError) => watchFileUrl(db, key, tell, onError);
+    key == null ? undefined : (db, onResult, onError) => watchFileUrl(db, key, onResult, onError);
   const result = useResult(db, start, [["key", textOf(key)]]);
   useWarning("useFileUrl", key, result.error);
   return result;

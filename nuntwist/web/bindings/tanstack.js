@@ -219,7 +219,7 @@ function syncOf(prefix, { db, pattern, query }, running) {
     }
 
     const watch = keepWatching(db, pattern, query, {
-      tell(state, _changed, _prefixes, metadata) {
+      onResult(state, _changed, _prefixes, metadata) {
         truncated = metadata.truncated;
         show(state);
         markReady();

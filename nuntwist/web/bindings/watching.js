@@ -1,10 +1,10 @@
 // What the bindings for React, TanStack DB and Yjs share: a watch that recovers from a refusal.
 // This file also has the watch of a file's URL, for `useFileUrl`.
 
-/** @import { Database, Listeners, NuntwistError, Tell } from "../types/nuntwist.js" */
+/** @import { Database, Listeners, NuntwistError, WatchCallback } from "../types/nuntwist.js" */
 
 /** Begins a watch, and returns a function that ends it.
- * @typedef {(db: Database, tell: Tell<any>,
+ * @typedef {(db: Database, onResult: WatchCallback<any>,
  *   onError: (error: NuntwistError, isSubscribed?: boolean) => void) => () => void} Subscribe */
 
 /**
@@ -21,18 +21,19 @@ export const addListener = (db, event, listener) => db.on?.(event, listener) ?? 
  * @param {Parameters<typeof keepSubscribed>[2]} to
  */
 export const keepWatching = (db, pattern, options, to) =>
-  keepSubscribed(db, (_, tell, onError) => db.watch(pattern, options, tell, onError), to);
+  keepSubscribed(db, (_, onResult, onError) => db.watch(pattern, options, onResult, onError), to);
 
 /**
  * Begin a watch, and restart the watch whenever the permissions may have changed. It restarts for
  * each new user. After a `forbidden` error, it also restarts when the user's roles change or a
  * pending write finishes.
  * @param {Database} db @param {Subscribe} subscribe
- * @param {{tell: Tell<any>, onError: (error: NuntwistError) => void, onOtherUser?: () => void}} to
+ * @param {{onResult: WatchCallback<any>, onError: (error: NuntwistError) => void,
+ *   onOtherUser?: () => void}} to
  *   `onError` also gets the errors that `subscribe` throws.
  * @returns {{end: () => void, retry: () => void}} `retry` begins again after any error.
  */
-export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
+export function keepSubscribed(db, subscribe, { onResult, onError, onOtherUser }) {
   let { id } = db;
   let stop = () => {};
   /** Removes the listener for pending writes. A watch that has a result needs none, so that a write
@@ -42,7 +43,6 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
   let refusal;
   /** Whether `refusal` is from a run of a query function, which the node repeats by itself. */
   let recoversAlone = false;
-  let hasResult = false;
   /** Whether the rights may have changed since the watch began. */
   let mayHaveRights = false;
   let isEnded = false;
@@ -51,7 +51,6 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
     stop();
     stop = () => {};
     refusal = undefined;
-    hasResult = false;
     mayHaveRights = false;
     if (isEnded) return;
     trackWrites();
@@ -64,27 +63,26 @@ export function keepSubscribed(db, subscribe, { tell, onError, onOtherUser }) {
 
   /** The callback of the watch. It declares all four parameters, because `db.watch` reports changes
    * of only the metadata just to callbacks that do.
-   * @type {Tell<any>} */
+   * @type {WatchCallback<any>} */
   function show(state, changed, prefixes, metadata) {
-    hasResult = true;
+    mayHaveRights = false;
     // Clear an earlier error, because a result can arrive without `begin`: the client itself
     // retries a refused watch after a login.
     refusal = undefined;
     stopTrackingWrites?.();
     stopTrackingWrites = undefined;
-    tell(state, changed, prefixes, metadata);
+    onResult(state, changed, prefixes, metadata);
   }
 
   /** @param {NuntwistError} error */
   function refuse(error, isSubscribed = false) {
     recoversAlone = isSubscribed;
-    hasResult ||= isSubscribed;
-    // Try again if the permissions may have changed since the watch began. The node may have
-    // checked the watch before it applied a write that grants access.
-    if (mayHaveRights && !hasResult && error.kind === "forbidden") return begin();
     refusal = error;
     if (!isEnded) trackWrites();
     onError(error);
+    // The client has retried the watch after the earlier writes. A later one may have finished
+    // meanwhile, after the node had checked the watch.
+    if (mayHaveRights) reconsider();
   }
 
   function reconsider() {

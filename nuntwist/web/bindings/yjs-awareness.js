@@ -35,7 +35,7 @@ function receiveStates(db, prefix, awareness, { origin, onError }) {
 
   let wasCached = false;
   const watch = keepWatching(db, `${prefix}*`, undefined, {
-    tell(values, changed, _, { fromCache }) {
+    onResult(values, changed, _, { fromCache }) {
       for (const key of fromCache ? [] : wasCached ? values.keys() : changed) {
         const name = key.slice(prefix.length);
         if (/^\d{1,15}$/.test(name) && Number(name) !== awareness.clientID) {

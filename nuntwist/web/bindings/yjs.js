@@ -170,7 +170,7 @@ export class NuntwistProvider {
     if (this.#watch || !this.#cleanups.length) return;
     this.#isRefused = false;
     this.#watch = keepWatching(this.#db, `${this.#prefix}*`, undefined, {
-      tell: (values, changed, _, metadata) => this.#receive(values, changed, metadata),
+      onResult: (values, changed, _, metadata) => this.#receive(values, changed, metadata),
       onError: (error) => {
         this.#isLoaded = false;
         this.#isRefused = true;

@@ -1,6 +1,7 @@
 // A watch that overtakes the write which grants its right is tried again after that write.
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { keepWatching } from "../../../nuntwist/web/bindings/watching.js";
 import { ScriptedNode, settle } from "./scripted_node.mjs";
 
 const ignore = () => {};
@@ -155,3 +156,26 @@ for (const [name, end] of [
     assert.deepEqual([events, methods()], [[], []]);
   });
 }
+
+test("a binding reports a refusal although writes keep finishing, and tries again", async (t) => {
+  const { node, db, events, onError, write } = await room(t);
+  keepWatching(db, "messages/*", {}, { onResult: (messages) => events.push(messages.size), onError });
+  await node.load();
+  await node.reconnect(t);
+  await node.respond({ user: null, time: 0 });
+  await node.refuse("forbidden");
+  await node.respond({});
+  assert.deepEqual(events.splice(0), [0, 0, "forbidden"]);
+  const first = write("other");
+  write("stuck");
+  const join = write("members/ann");
+  await settle();
+  await first();
+  await node.refuse("forbidden");
+  await node.respond({});
+  await join();
+  t.mock.timers.tick(5000);
+  assert.deepEqual(events, ["forbidden"]);
+  await node.load({ "messages/1": "hello" });
+  assert.deepEqual(events, ["forbidden", 1]);
+});

@@ -41,12 +41,12 @@ export async function watchPage(db, prefix, query, { signal, onPage, onError }) 
   const limit = isCut ? fitting : query.limit;
   let isFirst = true;
   /** @type {import("../../nuntwist.js").WatchCallback<Map<string, any>>} */
-  const tell = (entries, changed, prefixes) => {
+  const onResult = (entries, changed, prefixes) => {
     const more = entries.size + prefixes.size >= limit;
     onPage({ entries, prefixes, changed: isFirst ? new Set() : changed, more });
     isFirst = false;
   };
-  signal.addEventListener("abort", db.watch(pattern, { ...query, limit }, tell, onError));
+  signal.addEventListener("abort", db.watch(pattern, { ...query, limit }, onResult, onError));
 }
 
 /** The cursor of the results that follow a full `Page`; undefined if there are none.
