@@ -11,7 +11,9 @@ The *core* does no I/O, and runs in one thread. The JavaScript client has the sa
 - ``node_clock`` estimates the time of the node.
 - ``requests`` gives writes sequence numbers, keeps them in order, and retries pending requests.
 - ``presence`` restores the ephemeral keys after a reconnect.
-- ``state`` keeps the watches and their resume tokens, and collects the changes for each watch.
+- ``state`` keeps the watches and their resume tokens, collects the changes for each watch, and
+  retries a forbidden one.
+- ``values`` declares the messages of the node (``Envelope`` and ``Body``).
 
 ``database``, ``watches`` and ``admin`` define each public call once, as a coroutine that waits for
 the core (``waiting``) through a :class:`~nuntwist.client.driver.Driver`. An *adapter*

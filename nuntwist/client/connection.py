@@ -3,7 +3,7 @@
 A connection is in one :class:`ConnectionPhase`, which changes as follows::
 
     from             to               when
-    WAITING          PREPARING        the session starts, or a back-off ends (_open)
+    WAITING          PREPARING        the session starts, or a back-off ends (_prepare)
     PREPARING        OPENING          there is a token (_dial)
     OPENING          LOGGING_IN       the WebSocket is open (opened)
     LOGGING_IN       CATCHING_UP      the login has succeeded (_catch_up)
@@ -32,7 +32,7 @@ from urllib.parse import quote
 
 from msgspec import MsgspecError
 
-from nuntwist.client.connector import LAST_RETRY_SECONDS, Connector
+from nuntwist.client.connector import MAX_RETRY_SECONDS, Connector
 from nuntwist.client.errors import (
     TEMPORARY,
     Closed,
@@ -64,6 +64,7 @@ from nuntwist.client.requests import (
     Requests,
     RequestState,
     concern_of,
+    is_transaction_refusal,
 )
 from nuntwist.client.settings import ConnectionSettings, Status
 from nuntwist.client.state import Subscription, SubscriptionState
@@ -101,7 +102,8 @@ class ConnectionPhase(Enum):
     LOGGING_IN = auto()
     """The first login on this WebSocket has no response yet."""
     PAUSED_AT_LOGIN = auto()
-    """The node cannot reach its engine, and the watches have not been requested."""
+    """The node cannot reach its engine, and the watches have not been requested. Unlike in
+    JavaScript, reads are sent."""
     CATCHING_UP = auto()
     """Requests are sent, and the watches wait for their responses."""
     ONLINE = auto()
@@ -138,13 +140,6 @@ class Host(TokenHost, HttpHost, Protocol):
         """
 
 
-def _is_refusal(outcome: Body | NuntwistError | None) -> bool:
-    """Whether a response shows that a transaction was refused because of its contents."""
-    if not isinstance(outcome, NuntwistError):
-        return False
-    return "index" in outcome.data or not isinstance(outcome, TEMPORARY)
-
-
 class ClientConnection:
     """One client session, which continues across reconnects. Use it from one thread only.
 
@@ -165,8 +160,8 @@ class ClientConnection:
         self._host = host
         self.timeout = settings.timeout
         self._rng = rng or random.SystemRandom()
-        self._session = f"{self._rng.getrandbits(128):032x}"
-        self.id = sha256(self._session.encode()).hexdigest()[:32]
+        self._secret = f"{self._rng.getrandbits(128):032x}"
+        self.id = sha256(self._secret.encode()).hexdigest()[:32]
         self.status: Status = "connecting"
         self.user: str | None = None
         self.roles: tuple[str, ...] = ()
@@ -174,7 +169,7 @@ class ClientConnection:
         self.error: NuntwistError | None = None
         self.problem = ""
         self._clock = NodeClock(host.seconds, host.steady_seconds)
-        self.requests = Requests(self._send, self._clock.longest_seconds)
+        self.requests = Requests(self._send, self._clock.age_seconds)
         self.presence = EphemeralKeys(self.requests, self._clock.elapsed_seconds)
         self.state = SubscriptionState(self.requests, self._watch_refused, self._set_online)
         self._http = HttpPool(host)
@@ -185,19 +180,22 @@ class ClientConnection:
         self._quiet_ticks = 0  # The ticks since the node last sent anything.
         self._generation = 0  # Incremented whenever a WebSocket is dropped.
         self._phase = ConnectionPhase.WAITING
-        self._token_error: NuntwistError | None = None  # Replaces the login of this attempt.
+        # An error of ``get_token``, which is reported instead of a login once the WebSocket opens.
+        self._token_error: NuntwistError | None = None
         self._logins_in_flight = 0
         self._accepted_token: str | None = None  # The token that repeats the last login.
-        self._has_asked_time = False  # Whether that login is being repeated, or was in vain.
+        # Only a successful login clears this, so that a refused one is not repeated.
+        self._has_asked_time = False
         self._has_logged_in = False  # Whether a login has ever succeeded.
         self._timer = OneShotTimer(host.call_later)
         self._balancer = BalancerWatchdog(
             host, self._connector.addresses[0], self._rng, self._ping, self._redial
         )
         self._watchdog: ResponseWatchdog | BalancerWatchdog = self._balancer
-        self._outage: OutageWatchdog | None = None  # Exists while the session is paused.
+        # It exists during an outage, which may begin before the login has its response.
+        self._outage: OutageWatchdog | None = None
         # When the retry token was last renewed, or a probe was sent to renew it.
-        self._renewed_at = 0.0
+        self._retry_token_at = 0.0
         self._pause = OneShotTimer(host.call_later)  # Resumes writes after a rate limit.
         self._first_reply: Reply | None = None
         self._new_keys = NewKeys(self.now, self._rng)
@@ -212,7 +210,7 @@ class ClientConnection:
             before that, or if no URL could be reached.
         """
         self._first_reply = reply
-        self._open()
+        self._prepare()
         return self._timeout
 
     def close(self) -> None:
@@ -369,7 +367,7 @@ class ClientConnection:
         if self._token_error is None:
             self._log_in()
         else:
-            self._login_failed(self._token_error)
+            self._fail_login(self._token_error)
 
     def received(self, text: bytes) -> None:
         """Called with each message from the node."""
@@ -382,9 +380,9 @@ class ClientConnection:
         body = message.params
         self._watchdog.received(is_response=body is None)
         if body is None:
-            self._on_response(message)
+            self._handle_response(message)
         elif message.method == "changes":
-            self._renew_retry_token(body.position)
+            self._advance_retry_token(body.position)
             self.state.changed(body)
             # Twisted delays the next tick if the wall clock was set back.
             self._check_clock()
@@ -405,21 +403,21 @@ class ClientConnection:
         elif body.event != "receiving" and self.settings.on_event is not None:
             self.settings.on_event(body.event, body.text or "")
 
-    def _renew_retry_token(self, position: str) -> None:
+    def _advance_retry_token(self, position: str) -> None:
         """Advance the retry token to a log position. A later write cannot have run before that
         position, so its retry is safe even if the node has forgotten the sessions of that time."""
         _, _, database_stamp = self.requests.retry_token.partition("-")
         if database_stamp and "-" in position:
             index = position.split("-")[1]
             self.requests.retry_token = f"{index}-{database_stamp}"
-            self._renewed_at = self._host.steady_seconds()
+            self._retry_token_at = self._host.steady_seconds()
 
     def _probe_for_position(self) -> None:
         """Send a probe if the retry token is old. Published messages have no position, and keep the
         timer from sending a probe."""
         now = self._host.steady_seconds()
-        if self.requests.retry_token and now > self._renewed_at + PROBE_TICKS * TICK_SECONDS:
-            self._renewed_at = now
+        if self.requests.retry_token and now > self._retry_token_at + PROBE_TICKS * TICK_SECONDS:
+            self._retry_token_at = now
             self.state.probe()
 
     def lost(self, reason: str, least: float = 0.0, *, is_reachable: bool = False) -> None:
@@ -431,16 +429,16 @@ class ClientConnection:
         """
         if self.error is not None:
             return
-        was_opening = self._phase in (ConnectionPhase.WAITING, ConnectionPhase.OPENING)
+        was_opening = self._phase is ConnectionPhase.OPENING
         back_off = self._connector.failed(was_opening=was_opening, is_reachable=is_reachable)
-        self._reconnect(reason, least + back_off)
+        self._schedule_attempt(reason, least + back_off)
         if self._connector.is_each_unreachable:
             self._reply_first(Unavailable(f"cannot reach {self.problem}"))
 
     def turned_away(self) -> None:
         """Called when the node has closed the WebSocket with the code ``TRY_AGAIN_LATER``."""
         if self.error is None:
-            self._reconnect(NODE_FULL, self._connector.refused())
+            self._schedule_attempt(NODE_FULL, self._connector.refused())
             self._report_full_node()
 
     def _report_full_node(self) -> None:
@@ -448,16 +446,16 @@ class ClientConnection:
         if self._connector.has_each_failed:
             self._reply_first(Unavailable(self.problem))
 
-    def _reconnect(self, reason: str, seconds: float) -> None:
+    def _schedule_attempt(self, reason: str, seconds: float) -> None:
         self.problem = f"{self._connector.url}: {reason}"
         self._disconnect(is_final=False)
-        self._timer.start(seconds, self._open)
+        self._timer.start(seconds, self._prepare)
         if self.status != "offline" and self._first_reply is None and self.settings.logs:
             _logger.warning("no connection to %s; trying again", self.problem)
         self.requests.lost(self.problem)
         self._set_status("offline")
 
-    def _on_response(self, message: Envelope) -> None:
+    def _handle_response(self, message: Envelope) -> None:
         outcome: Body | NuntwistError | None = message.result
         if message.error is not None:
             outcome = error_of(message.error.message, message.error.data)
@@ -481,13 +479,13 @@ class ClientConnection:
         request = self.requests.take(message.id)
         if request is None:
             return
-        if _is_refusal(outcome) and self.requests.split(request):
+        if is_transaction_refusal(outcome) and self.requests.split(request):
             self._send_waiting()
             return
         if request.kind is RequestKind.WRITE and isinstance(outcome, Body):
             self.presence.record(request, outcome)
         elif request.method == "watch" and isinstance(outcome, Body):
-            self._renew_retry_token(outcome.position)
+            self._advance_retry_token(outcome.position)
         elif request.method == "command" and not isinstance(outcome, NuntwistError):
             if concern := concern_of(request.params["text"]):
                 self._concerns[concern] = request.params["text"]
@@ -553,7 +551,7 @@ class ClientConnection:
 
     # -- connecting ----------------------------------------------------------------------------
 
-    def _open(self) -> None:
+    def _prepare(self) -> None:
         """Get a token, and then open a WebSocket. In the other order, a slow ``get_token`` would
         use up the time that the node allows for the login."""
         self._connector.choose_url()
@@ -565,14 +563,14 @@ class ClientConnection:
             # The network may be down, for which ``connect`` must raise ``Unavailable``.
             self._dial(token_error=error)
             return
-        self._login_failed(error)
+        self._fail_login(error)
         if self.error is None:
             # The issuer of tokens may be down together with the node, and return with it.
             self._connector.await_restart()
 
     def _skip_back_off(self) -> None:
         self._disconnect(is_final=False)
-        self._open()
+        self._prepare()
 
     def _dial(self, token_error: NuntwistError | None = None) -> None:
         self._token_error = token_error
@@ -628,7 +626,7 @@ class ClientConnection:
         # Prefer the latest anonymous token: the node reissues it when the database token changes.
         if self.anonymous_token and (not token or self.settings.get_token is None):
             token = self.anonymous_token
-        self._send_login(token, self._login_failed)
+        self._send_login(token, self._fail_login)
 
     def _check_clock(self) -> None:
         """Get the node's time again if the clocks of the device have diverged. Only a login returns
@@ -640,7 +638,7 @@ class ClientConnection:
             self._send_login(self._accepted_token, lambda _error: None)
 
     def _send_login(self, token: str | None, on_error: Callable[[NuntwistError], None]) -> None:
-        params = {"database": self.settings.database, "session": self._session}
+        params = {"database": self.settings.database, "session": self._secret}
         if token:
             params["token"] = token
         if self.settings.user:
@@ -676,7 +674,7 @@ class ClientConnection:
         self.requests.is_visitor = outcome.rights == "rules"
         self.requests.may_combine = not (self.requests.is_visitor or outcome.single_writes)
         self.requests.retry_token = outcome.retry_token
-        self._renewed_at = self._host.steady_seconds()
+        self._retry_token_at = self._host.steady_seconds()
         if self._is_ready:
             return
         self._restore_concerns()
@@ -708,7 +706,7 @@ class ClientConnection:
         else:
             self._set_online()
 
-    def _login_failed(self, error: NuntwistError) -> None:
+    def _fail_login(self, error: NuntwistError) -> None:
         if self._is_ready:
             self._tokens.retry_renewal()
             return
@@ -718,7 +716,7 @@ class ClientConnection:
         may_retry = self._first_reply is None
         needs_rules = self.settings.get_token is None and error.data.get("reason") == "no_rules"
         # The operator may raise a limit long before the time that the node has named.
-        least = min(error.data.get("retry_after_ms", 0) / 1000, LAST_RETRY_SECONDS)
+        least = min(error.data.get("retry_after_ms", 0) / 1000, MAX_RETRY_SECONDS)
         if may_retry and (isinstance(error, NotFound) or needs_rules):
             self.lost(str(error), least=MISSING_SECONDS)
         elif error.data.get("reason") == "node_full":

@@ -1,6 +1,7 @@
 """Decides where and when a client connects: it tries the URLs in turn, with a back-off.
 
-The JavaScript client has the same class, in nuntwist/web/connector.js.
+The JavaScript client has the same class, in nuntwist/web/connector.js. That one also runs the
+timers and waits for the token, which ``connection`` does here.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ from nuntwist.client.health import (
 from nuntwist.client.settings import websocket_url
 
 FIRST_RETRY_SECONDS: Final = 0.25
-LAST_RETRY_SECONDS: Final = 15.0
+MAX_RETRY_SECONDS: Final = 15.0
 """The back-off between connection attempts starts at ``FIRST_RETRY_SECONDS``, and doubles after
-each failure, up to ``LAST_RETRY_SECONDS``."""
-LAST_BUSY_RETRY_SECONDS: Final = 60.0
+each failure, up to ``MAX_RETRY_SECONDS``."""
+MAX_BUSY_RETRY_SECONDS: Final = 60.0
 """The longest back-off at a full or busy node, which could spend all its time on refusals."""
 RESTART_RETRY_SECONDS: Final = 1.0
 RESTART_ATTEMPTS: Final = 120
@@ -125,14 +126,14 @@ class Connector:
         """
         self._unreachable += was_opening and not is_reachable
         may_be_restarting = was_opening and self._failures < RESTART_ATTEMPTS
-        limit = RESTART_RETRY_SECONDS if may_be_restarting else LAST_RETRY_SECONDS
+        limit = RESTART_RETRY_SECONDS if may_be_restarting else MAX_RETRY_SECONDS
         return self._back_off(limit)
 
     def refused(self) -> float:
         """Count a WebSocket that a full node has refused, and return the back-off in seconds. A
         refusal doubles the back-off twice, so that a crowd backs off sooner."""
         self._refusals += 1
-        return self._back_off(LAST_BUSY_RETRY_SECONDS)
+        return self._back_off(MAX_BUSY_RETRY_SECONDS)
 
     def reset_back_off(self) -> None:
         """Forget the failures so far."""

@@ -28,7 +28,7 @@ class NodeClock:
         self._steady = steady
         self._last_wall = wall()
         self._last_steady = steady()
-        self._longest_seconds = 0.0
+        self._age_seconds = 0.0
         self._slept_seconds = 0.0
         # The time of the node minus that of each clock.
         self._wall_offset_ms = 0.0
@@ -66,12 +66,12 @@ class NodeClock:
         confirmed it."""
         return self._steady() + self._slept_seconds
 
-    def longest_seconds(self) -> float:
-        """Read a clock for durations that must not be underestimated. Between two calls, it
-        advances as far as the faster clock of the device."""
+    def age_seconds(self) -> float:
+        """Read a clock for the age of a retried write, which must not be underestimated. Between
+        two calls, it advances as far as the faster clock of the device."""
         wall = self._wall()
         steady = self._steady()
-        self._longest_seconds += max(wall - self._last_wall, steady - self._last_steady)
+        self._age_seconds += max(wall - self._last_wall, steady - self._last_steady)
         self._last_wall = wall
         self._last_steady = steady
-        return self._longest_seconds
+        return self._age_seconds

@@ -36,7 +36,7 @@ class EphemeralKeys:
     def __init__(self, requests: Requests, seconds: Callable[[], float]) -> None:
         self._requests = requests
         self._seconds = seconds
-        self._own: dict[str, _EphemeralKey] = {}
+        self._owned: dict[str, _EphemeralKey] = {}
         self._unrenewed: dict[str, None] = {}
         self._refused: dict[str, None] = {}
         # The pending merges whose patches were part of a refused renewal.
@@ -46,12 +46,12 @@ class EphemeralKeys:
         """Update the remembered ephemeral keys after a successful write."""
         params = request.params
         writes = params.get("operations", [params])
-        if not (self._own or any("ephemeral" in write for write in writes)):
+        if not (self._owned or any("ephemeral" in write for write in writes)):
             return
         if "pattern" in params:
             if not result.more:
-                self._own = {
-                    k: v for k, v in self._own.items() if not matches(params["pattern"], k)
+                self._owned = {
+                    k: v for k, v in self._owned.items() if not matches(params["pattern"], k)
                 }
             return
         sums = iter(result.values or [result.value])
@@ -70,8 +70,8 @@ class EphemeralKeys:
         if kind is None:
             return
         if not operation.get("keep_ttl", not kind.replaces):
-            self._own.pop(key, None)
-        before = self._own.get(key)
+            self._owned.pop(key, None)
+        before = self._owned.get(key)
         if kind.argument is None or not (before or operation.get("ephemeral")):
             return
         if method == "merge" and before and before.value:
@@ -85,7 +85,7 @@ class EphemeralKeys:
         keeps_expiry = is_running and method == "increment" and operation.get("keep_ttl")
         if operation.get("ttl_ms") and not keeps_expiry:
             until = self._seconds() + operation["ttl_ms"] / 1000
-        own = self._own[key] = _EphemeralKey(value, until)
+        own = self._owned[key] = _EphemeralKey(value, until)
         if method == "merge" and not value:
             self._requests.add(
                 PendingRequest("get", {"key": key}, RequestKind.READ, partial(_learn, own))
@@ -94,7 +94,7 @@ class EphemeralKeys:
     def reconnected(self) -> None:
         """Mark all ephemeral keys to be set again, because the node may have removed them when the
         old connection was lost, or during an outage."""
-        self._unrenewed = dict.fromkeys(self._own)
+        self._unrenewed = dict.fromkeys(self._owned)
         self._refused = {}
 
     def retry_refused(self) -> None:
@@ -106,34 +106,34 @@ class EphemeralKeys:
     def renew(self) -> None:
         """Set the keys marked for renewal again, except those with a pending write.
 
-        A pending merge needs the key, so it is a reason to wait only if the node may have refused
-        it, or if its request has a condition: the renewal would store its patch, or change the
-        version.
+        A pending merge needs the key, so it normally does not delay the renewal. It does if its
+        patch was part of a refused renewal, or if its request has a condition, which the new
+        version would break.
         """
         if not self._unrenewed:
             return
         writes = [request for request in self._requests if request.kind is RequestKind.WRITE]
         self._suspects.intersection_update(writes)
-        busy = set()
+        written = set()
         for request in writes:
             is_doubtful = request.has_condition or request in self._suspects
             for operation in request.operations:
                 if is_doubtful or operation["op"] != "merge":
-                    busy.add(operation.get("key"))
+                    written.add(operation.get("key"))
         # A first attempt in flight runs before the renewal, and fails if the key is missing.
         retried = [
             request
             for request in writes
             if request.may_be_done and request.state in (RequestState.QUEUED, RequestState.RESENT)
         ]
-        for key in [unrenewed for unrenewed in self._unrenewed if unrenewed not in busy]:
+        for key in [unrenewed for unrenewed in self._unrenewed if unrenewed not in written]:
             self._renew_key(key, retried)
 
     def _renew_key(self, key: str, retried: list[PendingRequest]) -> None:
         """Set one key again. ``retried`` has the writes that may have run on an earlier
         connection."""
         del self._unrenewed[key]
-        own = self._own.get(key)
+        own = self._owned.get(key)
         if own is None:
             return
         params: dict[str, Any] = {"key": key, "ephemeral": True, "renew": True}
@@ -167,10 +167,10 @@ class EphemeralKeys:
             # The node may object only to a patch, so try again when the merges have their outcomes.
             self._suspects.update(merges)
             self._unrenewed[key] = None
-        elif not isinstance(outcome, Forbidden) and self._own.get(key) is own:
+        elif not isinstance(outcome, Forbidden) and self._owned.get(key) is own:
             # The key has expired, or another session has overwritten it. A forbidden key is kept,
             # because the next login may bring the right back.
-            del self._own[key]
+            del self._owned[key]
 
 
 def _merged(value: Raw, patch: Raw) -> Raw:

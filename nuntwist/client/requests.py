@@ -40,7 +40,15 @@ from typing import Any, Final, TypeAlias
 
 from msgspec import json
 
-from nuntwist.client.errors import Closed, Invalid, NuntwistError, OutcomeUnknown, TooLarge
+from nuntwist.client.errors import (
+    TEMPORARY,
+    Closed,
+    Invalid,
+    NuntwistError,
+    OutcomeUnknown,
+    TooLarge,
+)
+from nuntwist.client.values import Body
 from nuntwist.client.write_kinds import WRITE_KINDS
 
 RETRY_BYTES: Final = 128
@@ -63,6 +71,13 @@ def concern_of(command: object) -> str | None:
     """Return ``write`` or ``read`` if a classic command sets that concern; otherwise None."""
     found = _SETS_CONCERN.match(command) if isinstance(command, str) else None
     return found[1] if found else None
+
+
+def is_transaction_refusal(outcome: Body | NuntwistError | None) -> bool:
+    """Whether a response shows that a transaction was refused because of its contents."""
+    if not isinstance(outcome, NuntwistError):
+        return False
+    return "index" in outcome.data or not isinstance(outcome, TEMPORARY)
 
 
 class RequestKind(Enum):

@@ -6,7 +6,7 @@
 //   waiting        The back-off before the next attempt is running.
 //   preparing      The attempt waits for an HTTP probe, or for `getToken`.
 //   opening        The WebSocket's handshake is in progress.
-//   open           The WebSocket is open, and the stored token is being read.
+//   readingToken   The WebSocket is open, and the stored token is being read.
 //   loggingIn      The login is in flight. Watches may follow it at once.
 //   checkingUser   The login has its response. Later messages wait until its user is checked,
 //                  because they may have the data of another user.
@@ -18,10 +18,10 @@
 //   ended          The connection has ended for good.
 //
 //   from               to             when
-//   waiting, frozen    preparing      the back-off ends, or the page wakes (`#open`)
+//   waiting, frozen    preparing      the back-off ends, or the page wakes (`#prepare`)
 //   preparing          opening        the attempt has a token (`#dial`)
-//   opening            open           the handshake has succeeded (`#login`)
-//   open               loggingIn      the login is sent (`#sendToken`)
+//   opening            readingToken   the handshake has succeeded (`#login`)
+//   readingToken       loggingIn      the login is sent (`#sendLogin`)
 //   loggingIn          checkingUser   its response arrives (`#handle`)
 //   checkingUser       catchingUp     the user is confirmed (`#login`)
 //   checkingUser       pausedAtLogin  the same, but the node has announced an outage (`#login`)
@@ -29,14 +29,15 @@
 //   online             paused         the node announces an outage (`#beginOutage`)
 //   paused             online         the outage ends (`#endOutage`)
 //   pausedAtLogin      catchingUp     the outage ends (`#endOutage`)
-//   any but the last   frozen         the browser stops the page (`#freeze`)
-//   any but the last   ended          the session is closed, refused or replaced (`end`)
-//   any before frozen  waiting        the attempt or the WebSocket has failed (`reconnect`)
+//   any but ended      frozen         the browser stops the page (`#freeze`)
+//   any but ended      ended          the session is closed, refused or replaced (`end`)
+//   any but frozen     waiting        the attempt or the WebSocket has failed (`reconnect`)
+//     and ended
 //
 // A repeated login, which renews the token or gets the node's time, changes no phase. It only holds
 // requests back until it has its response.
 
-import { Connector, LAST_RETRY_MS } from "./connector.js";
+import { Connector, MAX_RETRY_MS } from "./connector.js";
 import { failure, isTemporary, NuntwistError, safely } from "./errors.js";
 import { BalancerWatchdog, IdleWatchdog, OutageWatchdog, ResponseWatchdog } from "./health.js";
 import { SILENCE_MS } from "./health.js";
@@ -52,7 +53,7 @@ import { decode, encode, publicName, random } from "./values.js";
 /** A request of `ask`.
  * @typedef {{method: string, onResult?: (result: any) => void, resolve: (result: any) => void,
  *   reject: (error: NuntwistError) => void}} Asked */
-/** @typedef {"waiting" | "preparing" | "opening" | "open" | "loggingIn" | "checkingUser" |
+/** @typedef {"waiting" | "preparing" | "opening" | "readingToken" | "loggingIn" | "checkingUser" |
  *   "pausedAtLogin" | "catchingUp" | "online" | "paused" | "frozen" | "ended"} Phase */
 /** The callbacks of a connection.
  * @typedef {object} ConnectionEvents
@@ -63,7 +64,7 @@ import { decode, encode, publicName, random } from "./values.js";
  *   Nothing is sent until the promise is fulfilled.
  * @property {() => void} onOtherUser A login returned a different user, so the session must end.
  * @property {(error: NuntwistError) => void} onRefusal A login was refused, and will be retried.
- * @property {() => void} onRenewal A repeated login has ended, so writes may be sent again.
+ * @property {() => void} onRelogin A repeated login has ended, so writes may be sent again.
  * @property {() => void} onResume An outage has ended, and the socket has survived it.
  * @property {(changes: Changes) => void} onChanges
  * @property {(message: Published) => void} onPublished
@@ -114,8 +115,9 @@ export class ClientConnection {
   /** It exists from the phase `opening` until the next disconnect. @type {WebSocket | undefined} */
   #socket;
   /** How many repeated logins are in flight. Requests wait, since these may return another user. */
-  #renewals = 0;
-  /** Whether the login is being repeated to get the node's time, or was repeated in vain. */
+  #relogins = 0;
+  /** Whether a login has asked for the node's time. Only a successful login clears this, so that a
+   * refused one is not repeated. */
   #hasAskedTime = false;
   /** The messages that have arrived in the phase `checkingUser`. @type {WireMessage[]} */
   #unchecked = [];
@@ -161,7 +163,7 @@ export class ClientConnection {
     this.#users = users;
     this.#events = events;
     this.#connector = new Connector(settings.url, this.#tokens, {
-      // A chunk that was aborted at the disconnect could be retried at the old address.
+      // Abort the chunks only now. At the disconnect, they could be retried at the old address.
       onAddress: () => this.#abortChunks(),
       onPrepared: () => this.#dial(),
       onUnreachable: () => events.onStatus("offline", "unreachable"),
@@ -173,7 +175,7 @@ export class ClientConnection {
       this.#balancer = new BalancerWatchdog(settings.url[0], ping, () => this.#redial());
     }
     this.#listenToBrowser();
-    this.#open();
+    this.#prepare();
   }
 
   /** The identity under which the browser stores this session's pending writes and cached watches;
@@ -190,7 +192,7 @@ export class ClientConnection {
 
   /** Whether a request that is sent now is certain to run as `user`. */
   get canRead() {
-    return this.isReady && !this.#renewals;
+    return this.isReady && !this.#relogins;
   }
 
   /** Whether a new socket waits for a login that is likely to succeed. */
@@ -199,16 +201,16 @@ export class ClientConnection {
   }
 
   get canWrite() {
-    return this.canRead && !this.isPaused;
+    return this.canRead && !this.hasOutage;
   }
 
   /** Whether the node has lost its engine, and keeps the socket and the watches meanwhile. */
-  get isPaused() {
+  get hasOutage() {
     return !!this.#outage;
   }
 
   /** Assume the user and the clock offset of an earlier visit, until the first login completes.
-   * @param {Login} login */
+   * @param {Login} login Its `ahead` is the stored `wallOffset` of the clock. */
   assume({ user, ahead }) {
     this.user = user;
     this.clock.wallOffset = ahead;
@@ -265,7 +267,7 @@ export class ClientConnection {
    * @param {(result: WatchResult) => void} [onResult] @returns {Promise<unknown>} */
   probe(onResult) {
     return this.ask("watch", { patterns: [] }, onResult).catch(() => {
-      if (!this.isPaused) this.reconnect();
+      if (!this.hasOutage) this.reconnect();
     });
   }
 
@@ -280,7 +282,7 @@ export class ClientConnection {
     const connector = this.#connector;
     if (!this.login) connector.warnIfUnreachable();
     this.#disconnect("waiting");
-    connector.backOff(() => this.#open(), least, problem);
+    connector.backOff(() => this.#prepare(), least, problem);
     this.#events.onStatus(status, connector.isUnreachable ? "unreachable" : problem);
   }
 
@@ -303,7 +305,8 @@ export class ClientConnection {
   }
 
   /** Track a chunk of an upload, which may be the only request that can reveal a frozen node. It is
-   * aborted when the client reconnects or ends. Returns a function to call when the attempt is over.
+   * aborted when the next attempt to connect has its address, or the connection ends. Returns a
+   * function to call when the chunk's request is over.
    * @param {AbortController} chunk */
   trackChunk(chunk) {
     const socket = this.#socket;
@@ -352,12 +355,12 @@ export class ClientConnection {
     const last = { once: true, signal: this.#listening.signal };
     if (hasFreeze) this.on("freeze", freeze);
     else this.on("pagehide", () => addEventListener("pagehide", freeze, last));
-    this.on(hasFreeze ? "resume" : "pageshow", () => this.#phase === "frozen" && this.#open());
+    this.on(hasFreeze ? "resume" : "pageshow", () => this.#phase === "frozen" && this.#prepare());
   }
 
   /** After a sleep or a network change the connection may be half-open, so check it at once. */
   #wake() {
-    if (this.#phase === "waiting") this.#open();
+    if (this.#phase === "waiting") this.#prepare();
     else if (this.isReady) this.#idle.probe();
   }
 
@@ -370,7 +373,7 @@ export class ClientConnection {
   }
 
   /** Begin the next attempt to connect. */
-  #open() {
+  #prepare() {
     this.#phase = "preparing";
     this.#connector.start();
   }
@@ -431,10 +434,10 @@ export class ClientConnection {
 
   /** @param {WebSocket} socket */
   async #login(socket) {
-    this.#phase = "open";
+    this.#phase = "readingToken";
     this.#idle.restart();
     try {
-      await this.#sendToken(socket, this.#tokens.given);
+      await this.#sendLogin(socket, this.#tokens.given);
     } catch (/** @type {any} */ error) {
       if (socket === this.#socket) this.#failLogin(error);
       return;
@@ -463,7 +466,7 @@ export class ClientConnection {
 
   /** Log in with the application's token, or else as the anonymous user of the browser.
    * @param {WebSocket | undefined} socket @param {Token} given */
-  async #sendToken(socket, given) {
+  async #sendLogin(socket, given) {
     const { database, user, getToken } = this.#settings;
     await (given ? this.#users.loading : this.#users.refresh());
     if (socket !== this.#socket) throw new Error("the connection was lost meanwhile");
@@ -471,9 +474,9 @@ export class ClientConnection {
     const reissued = given && !getToken && this.login?.token;
     const token = reissued || given || this.#users.readToken();
     this.#tokens.markStale();
-    const isFirst = this.#phase === "open";
+    const isFirst = this.#phase === "readingToken";
     if (isFirst) this.#phase = "loggingIn";
-    else this.#renewals++;
+    else this.#relogins++;
     try {
       /** @type {LoginParams} */
       const params = { database, token, user, session: this.secret, client: "pause" };
@@ -505,7 +508,7 @@ export class ClientConnection {
       this.#token = (response.roles && (response.token ?? token)) ?? "";
       await this.#events.onUser(login.user, login.roles);
     } finally {
-      if (!isFirst && socket === this.#socket) this.#renewals--;
+      if (!isFirst && socket === this.#socket) this.#relogins--;
     }
   }
 
@@ -529,7 +532,7 @@ export class ClientConnection {
       if (!this.ended) this.#events.onRefusal(error);
     } else if (getToken || isTemporary(error)) {
       // The operator may raise the limit long before the time that the node has named.
-      this.reconnect(Math.min(retry_after_ms, LAST_RETRY_MS), problem);
+      this.reconnect(Math.min(retry_after_ms, MAX_RETRY_MS), problem);
     } else {
       this.end("refused", error);
     }
@@ -539,27 +542,27 @@ export class ClientConnection {
    * connection, and so the attempts.
    * @param {number} expires when the old token expires, as `Date.now()` counts
    * @param {number} [retries] how often this renewal was repeated already */
-  async #renew(expires, retries = 0) {
+  async #renewToken(expires, retries = 0) {
     const socket = this.#socket;
     try {
       const token = await this.#tokens.fetch();
       // Many providers return their cached token until shortly before it expires.
-      if (token !== this.#tokens.given) return await this.#sendToken(socket, token);
+      if (token !== this.#tokens.given) return await this.#sendLogin(socket, token);
     } catch {
       // The old token is still valid. If it expires, the reconnect reports the error.
     } finally {
-      this.#events.onRenewal();
+      this.#events.onRelogin();
     }
     if (socket !== this.#socket) return;
-    this.#tokens.retryRenewal(() => this.#renew(expires, retries + 1), expires, retries);
+    this.#tokens.retryRenewal(() => this.#renewToken(expires, retries + 1), expires, retries);
   }
 
   /** Get the node's time again. Only a login returns it, so repeat the last one, which keeps the
    * watches and the ephemeral keys. If that is refused, the estimate stays as it is. */
   async #askTime() {
     this.#hasAskedTime = true;
-    await this.#sendToken(this.#socket, this.#tokens.given).catch(() => {});
-    this.#events.onRenewal();
+    await this.#sendLogin(this.#socket, this.#tokens.given).catch(() => {});
+    this.#events.onRelogin();
   }
 
   /** Wait until the node has its engine again, or another node is ready.
@@ -609,7 +612,7 @@ export class ClientConnection {
       case undefined:
         return this.#handleResponse(message);
       case "changes":
-        this.#renewRetryToken(message.params.position);
+        this.#advanceRetryToken(message.params.position);
         return this.#events.onChanges(message.params);
       case "message":
         this.#probeForPosition();
@@ -630,7 +633,8 @@ export class ClientConnection {
     const duration = Number(text) * 1000;
     if (event === "paused") this.#beginOutage(duration);
     if (event === "resumed") this.#endOutage();
-    if (event === "token-expiring" && this.#settings.getToken) this.#renew(Date.now() + duration);
+    if (event === "token-expiring" && this.#settings.getToken)
+      this.#renewToken(Date.now() + duration);
   }
 
   /** @param {WireResponse} response */
@@ -638,20 +642,20 @@ export class ClientConnection {
     const { id, result, error } = response;
     const asked = this.#asked.get(id);
     const isLogin = asked?.method === "login";
-    const isRenewal = isLogin && this.#phase !== "loggingIn";
-    if (isLogin && !isRenewal) this.#phase = "checkingUser";
+    const isRelogin = isLogin && this.#phase !== "loggingIn";
+    if (isLogin && !isRelogin) this.#phase = "checkingUser";
     // A refused renewal has its own retries, which keep the connection.
-    if (error?.data.retry && !isRenewal) {
+    if (error?.data.retry && !isRelogin) {
       const { kind, retry_after_ms } = error.data;
       if (kind === "rate_limited") return this.#events.onNotDone(id, retry_after_ms);
       if (kind === "unavailable") this.#events.onNotDone(id);
-      if (!this.isPaused) return this.reconnect(0, "unavailable");
+      if (!this.hasOutage) return this.reconnect(0, "unavailable");
     }
     if (!asked) return this.#events.onResponse(response);
     this.#asked.delete(id);
     if (error) return asked.reject(new NuntwistError(error));
     if (asked.method === "watch")
-      this.#renewRetryToken(/** @type {WatchResult} */ (result).position);
+      this.#advanceRetryToken(/** @type {WatchResult} */ (result).position);
     asked.resolve(result);
     asked.onResult?.(result);
   }
@@ -659,7 +663,7 @@ export class ClientConnection {
   /** Advance the retry token to a log position. A later write cannot have run before that position,
    * so its retry is safe even if the node has forgotten the sessions of that time.
    * @param {string} [position] */
-  #renewRetryToken(position) {
+  #advanceRetryToken(position) {
     const index = position?.split("-")[1];
     if (!index || !this.retryToken || !this.isReady) return;
     this.retryToken = this.retryToken.replace(/^\d+/, index);
@@ -691,7 +695,7 @@ export class ClientConnection {
     this.#outage = undefined;
     this.#tokens.cancel();
     this.#token = undefined;
-    this.#renewals = 0;
+    this.#relogins = 0;
     this.#unchecked = [];
     this.#asked.clear();
     this.#events.onDisconnect();

@@ -19,12 +19,13 @@ import { fetchHead, SLOW_OPEN_MS } from "./health.js";
 const OPEN_MS = 5_000;
 /** How long it waits for a node that is alive, or the only one. */
 const MAX_OPEN_MS = 35_000;
-/** The back-off starts at FIRST_RETRY_MS, and doubles with each failure up to LAST_RETRY_MS. */
+/** The back-off starts at FIRST_RETRY_MS, and doubles with each failure up to MAX_RETRY_MS. That
+ * is also the longest wait that a refused login can ask for. */
 const FIRST_RETRY_MS = 250;
-export const LAST_RETRY_MS = 15_000;
+export const MAX_RETRY_MS = 15_000;
 /** The longest back-off at a full or busy node, which could spend all its time on refusals. It
  * applies only if the node has not named a delay. */
-const LAST_BUSY_RETRY_MS = 60_000;
+const MAX_BUSY_RETRY_MS = 60_000;
 /** A node that cannot be reached is usually restarting, and connection attempts put no load on it.
  * So the back-off is capped at RESTART_RETRY_MS for the first RESTART_ATTEMPTS attempts, which take
  * about a minute. */
@@ -33,9 +34,9 @@ const RESTART_ATTEMPTS = 120;
 /** Firefox delays new WebSockets to an address at which earlier ones have failed, until a minute
  * has passed without a failure. So after a failure, the client opens a WebSocket there only when an
  * HTTP probe succeeds or a waiting period ends. That period starts at FIRST_PROBING_MS, and doubles
- * with each failed WebSocket up to LAST_PROBING_MS. */
+ * with each failed WebSocket up to MAX_PROBING_MS. */
 const FIRST_PROBING_MS = 1000;
-const LAST_PROBING_MS = 70_000;
+const MAX_PROBING_MS = 70_000;
 
 /** Check over HTTP whether a node is up, and return the status. The probe requests the client's
  * script, because nodes of all versions let any origin read that response.
@@ -50,7 +51,7 @@ export class Connector {
   #urls;
   #tokens;
   #events;
-  /** The failed attempts since the session was last online. */
+  /** The failed attempts since the session was last online. A refusal counts twice. */
   #failures = 0;
   /** This counts all attempts, and so selects the next URL. */
   #attempts = 0;
@@ -75,7 +76,7 @@ export class Connector {
     this.#events = events;
   }
 
-  /** Whether each URL has failed since the session was last online. */
+  /** Whether there were as many failures as URLs since the session was last online. */
   get hasEachFailed() {
     return this.#failures >= this.#urls.length;
   }
@@ -116,7 +117,7 @@ export class Connector {
    * @param {number} least the minimum delay that the node has requested, in milliseconds
    * @param {Problem} [problem] why the attempt has failed */
   backOff(retry, least, problem) {
-    const limit = problem === "busy" && !least ? LAST_BUSY_RETRY_MS : this.#backOffLimit();
+    const limit = problem === "busy" && !least ? MAX_BUSY_RETRY_MS : this.#backOffLimit();
     const most = Math.min(limit, FIRST_RETRY_MS * 2 ** this.#failures++);
     // With full jitter, thousands of clients reconnect over several seconds and not all at once.
     this.#timer = setTimeout(retry, least + Math.random() * most);
@@ -178,7 +179,7 @@ export class Connector {
   #backOffLimit() {
     const tried = this.#urls[(this.#attempts - 1) % this.#urls.length];
     const mayBeRestarting = this.#unreachable.has(tried) && this.#failures < RESTART_ATTEMPTS;
-    return mayBeRestarting ? RESTART_RETRY_MS : LAST_RETRY_MS;
+    return mayBeRestarting ? RESTART_RETRY_MS : MAX_RETRY_MS;
   }
 
   /** Get a token if necessary, and then open a WebSocket. In the other order, a slow `getToken`
@@ -187,10 +188,10 @@ export class Connector {
     this.address = address;
     this.#events.onAddress();
     const last = this.#unreachable.get(address);
-    const longest = this.#lacksToken ? LAST_RETRY_MS : LAST_PROBING_MS;
+    const longest = this.#lacksToken ? MAX_RETRY_MS : MAX_PROBING_MS;
     const duration = last ? Math.min(longest, 2 * last.duration) : FIRST_PROBING_MS;
     this.#unreachable.set(address, { since: performance.now(), duration });
-    if (this.#tokens.isFresh) this.#awaitOpen(address);
+    if (this.#tokens.isFresh) this.#beginOpening(address);
     else this.#awaitToken(address);
   }
 
@@ -213,7 +214,7 @@ export class Connector {
       if (!isCurrent()) return;
       this.#tokens.keep(token);
       this.#lacksToken = false;
-      this.#awaitOpen(address);
+      this.#beginOpening(address);
     } catch (/** @type {any} */ error) {
       const backOff = this.#tokens.mayQueue && error.backOff;
       const isUnreachable = !backOff && (await isDown());
@@ -229,7 +230,7 @@ export class Connector {
   /** Let the WebSocket be opened, with a timeout. A busy node queues handshakes, and each new
    * attempt adds to its load. So the timeout is short only if the node seems dead and there is
    * another one to try. @param {string} address */
-  #awaitOpen(address) {
+  #beginOpening(address) {
     this.#events.onPrepared();
     const isCurrent = this.#beginStep();
     if (this.#urls.length === 1) return this.#failAfter(MAX_OPEN_MS);

@@ -1,8 +1,8 @@
-// The watchdogs of a WebSocket. Their health checks over HTTP tell a lost node from a busy node or a
-// slow network.
+// The watchdogs of a WebSocket. Their health checks over HTTP tell a lost node from a busy node or
+// a slow network.
 //
 // The Python client has the same logic, in nuntwist/client/health.py, without the quiet periods
-// that only a crowd of pages needs.
+// that only a crowd of pages needs. In place of `IdleWatchdog`, its connection counts ticks.
 
 /** After this time without a message from the node, the client sends a liveness probe. Since
  * version 2.1, a healthy node prevents that with an empty `changes` message every 25 s. */

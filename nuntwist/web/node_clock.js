@@ -15,6 +15,7 @@ export class NodeClock {
   wallOffset = 0;
   /** The node's time minus that of the steady clock. */
   #steadyOffset = 0;
+  /** The total sleep that logins have confirmed. */
   #slept = 0;
 
   /** Whether the device has slept, or its clock was corrected, since the last login. */

@@ -110,8 +110,8 @@ export class EphemeralKeys {
   }
 
   /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending
-   * merge needs the key, so it is a reason to wait only if the node may have refused it, or if its
-   * request has a condition: the renewal would store its patch, or change the version. */
+   * merge needs the key, so it normally does not delay the renewal. It does if its patch was part
+   * of a refused renewal, or if its request has a condition, which the new version would break. */
   renew() {
     if (!this.#unrenewed.size) return;
     const requests = [...this.#requests.waiting.values()];

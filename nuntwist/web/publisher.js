@@ -33,7 +33,7 @@ export class Publisher {
    * @returns {Promise<void>} */
   async publishThrottled(params, signal) {
     const { key } = params;
-    if (!this.#isOnline) return;
+    if (!this.#canSend) return;
     if (this.#intervals.has(key)) {
       this.#intervals.get(key)?.drop();
       return new Promise((resolve) => {
@@ -42,7 +42,7 @@ export class Publisher {
       });
     }
     this.#intervals.set(key, undefined);
-    this.#awaitInterval(key);
+    this.#startInterval(key);
     this.#count(key, 1);
     try {
       await this.publish(params, signal);
@@ -53,16 +53,16 @@ export class Publisher {
     }
   }
 
-  get #isOnline() {
-    return this.#connection.isReady && !this.#connection.isPaused;
+  get #canSend() {
+    return this.#connection.isReady && !this.#connection.hasOutage;
   }
 
   /** Send the next message of a key after its interval. Further intervals follow while too many of
    * its messages have no response. @param {string} key */
-  #awaitInterval(key) {
+  #startInterval(key) {
     setTimeout(() => {
       const isStalled = (this.#unanswered.get(key) ?? 0) >= MAX_UNANSWERED;
-      if (isStalled && this.#isOnline) return this.#awaitInterval(key);
+      if (isStalled && this.#canSend) return this.#startInterval(key);
       const next = this.#intervals.get(key);
       this.#intervals.delete(key);
       next?.send();

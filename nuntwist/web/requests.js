@@ -59,7 +59,8 @@ import { WRITE_KINDS } from "./write_kinds.js";
  * @typedef {Call & Attempts & {id: number, stamp: number, state: RequestState, isHeld?: boolean,
  *   hasSkipped?: boolean, resolve: (result: any) => void, reject: (error: any) => void}}
  *   PendingRequest */
-/** A write that has its sequence number. @typedef {PendingRequest & {once: number}} NumberedWrite */
+/** A write that has its sequence number.
+ * @typedef {PendingRequest & {once: number}} NumberedWrite */
 
 /** How long the node is guaranteed to recognise a retried write. A later retry states its age, from
  * which the node decides whether the write may have run. */
@@ -227,7 +228,7 @@ export class Requests {
   /** Send the queued requests that may be sent now. */
   send() {
     if (!this.#connection.canRead || this.#outbox.isLoading) return;
-    if (this.#connection.isPaused) return this.#sendReads();
+    if (this.#connection.hasOutage) return this.#sendReads();
     this.#beforeSending();
     if (this.#pause) this.#sendDuringPause();
     else this.#sendInOrder();

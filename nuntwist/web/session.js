@@ -241,7 +241,7 @@ export class Session {
         this.#watches.refuse(undefined, error);
         this.state.opening?.then(() => this.state.cache?.clear());
       },
-      onRenewal: () => {
+      onRelogin: () => {
         this.requests.send();
         this.state.requestWaiting();
       },

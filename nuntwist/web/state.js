@@ -25,7 +25,7 @@ import { levelsOf } from "./values.js";
  *   send again.
  * @property {Promise<void>} [earlierWrites] It is fulfilled when the writes have settled that were
  *   pending at its request. They may not have run before it, and may grant the right to watch.
- * @property {boolean} [isRetry] Whether it has waited for such writes, so that its next request
+ * @property {boolean} [hasWaited] Whether it has waited for such writes, so that its next request
  *   waits for no further ones. */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
@@ -109,7 +109,8 @@ export class SubscriptionState {
   #batch = [];
   /** Each of these functions applies a complete batch. @type {(() => void)[]} */
   #deferred = [];
-  /** The subscriptions that have not resumed since the socket was lost. @type {Set<Subscription>} */
+  /** The subscriptions that have not resumed since the socket was lost.
+   * @type {Set<Subscription>} */
   #outdated = new Set();
   /** The subscriptions that wait for a login, or for the end of an outage.
    * @type {Set<Subscription>} */
@@ -203,7 +204,7 @@ export class SubscriptionState {
     const before = this.#subscriptions.get(subscription.name);
     if (before && before.hasState >= subscription.hasState) {
       // The new watch shares the response to a request that may be older than some writes.
-      if (!subscription.isRetry) before.earlierWrites = this.#events.whenSettled();
+      if (!subscription.hasWaited) before.earlierWrites = this.#events.whenSettled();
       return;
     }
     if (before) this.#remove(before);
@@ -382,8 +383,8 @@ export class SubscriptionState {
       return;
     }
     for (const subscription of subscriptions) {
-      if (!subscription.isRetry) subscription.earlierWrites = this.#events.whenSettled();
-      subscription.isRetry = false;
+      if (!subscription.hasWaited) subscription.earlierWrites = this.#events.whenSettled();
+      subscription.hasWaited = false;
     }
     const done = this.#fetch(subscriptions, since);
     this.#arriving.set(subscriptions, { earlier: this.requestCount++, done });
@@ -455,7 +456,7 @@ export class SubscriptionState {
     // Try another node, and keep the keys and the position for resuming there. A rate limit (on
     // building indexes) is no reason to switch nodes.
     const isUnavailable = isTemporary(error) && error.kind !== "rate_limited";
-    if (isUnavailable && !this.#connection.isPaused) return this.#connection.reconnect();
+    if (isUnavailable && !this.#connection.hasOutage) return this.#connection.reconnect();
     this.#arriving.delete(subscriptions);
     // A write that the application has made at the login may grant the right.
     const mayHaveRight = isEarly && this.#events.hasWrites();

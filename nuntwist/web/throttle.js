@@ -156,7 +156,8 @@ export class ThrottleAdvice {
     );
   }
 
-  /** Suggest the option once, if a rate limit has refused a burst. @param {PendingRequest} request */
+  /** Suggest the option once, if a rate limit has refused a burst.
+   * @param {PendingRequest} request */
   noteRefusal(request) {
     if (!this.#inBurst.has(request) || this.#hasWarnedOfBurst) return;
     this.#hasWarnedOfBurst = true;

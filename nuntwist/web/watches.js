@@ -1,4 +1,7 @@
 // The callbacks of watches and listeners: when they are called, and with which arguments.
+//
+// A `watch` request can overtake a pending write that grants its right, such as joining a room. So
+// `refuse` retries a forbidden watch once, when those writes have settled.
 
 import { invalid, isAboutRights, NuntwistError, safely } from "./errors.js";
 import { MultiMap } from "./maps.js";
@@ -22,10 +25,10 @@ import { KeyView, PatternView, QueryView } from "./views.js";
  * @property {Function} [hear] The callback of a listener.
  * @property {OnError} [onError]
  * @property {string} [refusal] The kind of the last reported error, until the node accepts it.
- * @property {ReturnType<typeof setTimeout>} [timer] Tries it again after it has exceeded a rate.
- * @property {Promise<void>} [awaited] The writes after which its last refusal is tried again.
- * @property {ReturnType<typeof setTimeout>} [reportTimer] Reports a refusal for which such writes
- *   take too long. */
+ * @property {ReturnType<typeof setTimeout>} [retryTimer] Tries it again after a rate limit.
+ * @property {Promise<void>} [earlierWrites] The writes after which its last refusal is tried again.
+ * @property {ReturnType<typeof setTimeout>} [reportTimer] Reports the refusal if the retry has not
+ *   succeeded within REPORT_REFUSAL_MS. */
 
 /** Background tabs get no animation frames, so their watches are called after this time. */
 const NO_FRAME_MS = 100;
@@ -87,7 +90,8 @@ export class Watches {
   #onNotified;
   /** @type {Set<Watch>} */
   #watches = new Set();
-  /** The refused watches that the next login tries again. @type {Set<Watch>} */
+  /** The refused watches. Each is retried after a login, the wait of a rate limit, or its earlier
+   * writes. @type {Set<Watch>} */
   #refused = new Set();
   /** The members of `#watches`, by the name of their subscription. @type {MultiMap<Watch>} */
   #byName = new MultiMap();
@@ -135,10 +139,10 @@ export class Watches {
     for (const watch of [...this.#refused]) this.#retry(watch);
   }
 
-  /** @param {Watch} watch @param {boolean} [isRetry] whether it has waited for earlier writes */
-  #retry(watch, isRetry) {
-    clearTimeout(watch.timer);
-    if (this.#refused.delete(watch)) this.#start(watch, isRetry);
+  /** @param {Watch} watch @param {boolean} [hasWaited] whether it has waited for earlier writes */
+  #retry(watch, hasWaited) {
+    clearTimeout(watch.retryTimer);
+    if (this.#refused.delete(watch)) this.#start(watch, hasWaited);
   }
 
   /** Begin a watch; returns a function that ends it.
@@ -346,8 +350,8 @@ export class Watches {
   /** Stop the watches that the node has refused, and report that. A watch is retried after the next
    * login, or after the wait of a rate limit, if that can help. Otherwise it ends.
    *
-   * A forbidden watch is also retried when the writes have settled that it may have overtaken, such
-   * as the one that joins a room. Its refusal is reported only if that fails too, or is slow.
+   * A forbidden watch is also retried when its earlier writes have settled. Its refusal is reported
+   * if that retry fails, or after REPORT_REFUSAL_MS.
    * @param {Subscription | undefined} subscription of the watches; undefined for all
    * @param {NuntwistError} error */
   refuse(subscription, error) {
@@ -359,10 +363,10 @@ export class Watches {
     for (const watch of refused) {
       this.#stop(watch);
       if (mayRecover) this.#refused.add(watch);
-      if (wait > 0) watch.timer = setTimeout(() => this.#retry(watch), wait);
-      watch.awaited = writes;
+      if (wait > 0) watch.retryTimer = setTimeout(() => this.#retry(watch), wait);
+      watch.earlierWrites = writes;
       if (!writes) continue;
-      writes.then(() => watch.awaited === writes && this.#retry(watch, true));
+      writes.then(() => watch.earlierWrites === writes && this.#retry(watch, true));
       watch.reportTimer ??= setTimeout(() => reportRefusal(watch, error), REPORT_REFUSAL_MS);
     }
     for (const watch of refused) {
@@ -406,19 +410,19 @@ export class Watches {
 
   /** End a watch, also if it is refused and would be tried again. @param {Watch} watch */
   #remove(watch) {
-    clearTimeout(watch.timer);
+    clearTimeout(watch.retryTimer);
     forgetRefusal(watch);
     this.#refused.delete(watch);
     this.#stop(watch);
   }
 
-  /** @param {Watch} watch @param {boolean} [isRetry] */
-  #start(watch, isRetry) {
+  /** @param {Watch} watch @param {boolean} [hasWaited] */
+  #start(watch, hasWaited) {
     this.#watches.add(watch);
     this.#byName.add(watch.subscription.name, watch);
     if (watch.hear) this.#listenerCount++;
     if (this.#ended) return;
-    this.#state.watch({ ...watch.subscription, isRetry });
+    this.#state.watch({ ...watch.subscription, hasWaited });
     // An equal watch may have loaded the result already.
     this.#marked.add(watch);
     this.notifySoon();

@@ -1,5 +1,6 @@
 // The messages of the JSON dialect that the client sends and reads. docs/reference/json.md explains
 // them. This file has only types, so a node does not serve it.
+// Modules import it as `./wire.js`.
 
 // -- Errors
 
@@ -27,6 +28,7 @@ export interface LoginParams {
   token?: string | null;
   user?: string;
   session: string;
+  /** This asks the node to keep the session during an outage. */
   client: "pause";
 }
 
@@ -61,7 +63,8 @@ export interface WriteParams {
   renew?: boolean;
 }
 
-/** The parameters with which the node runs a write once, and in order. */
+/** The parameters with which the node runs a write once, and in order. The section "Repeating a
+ * write" of docs/reference/json.md explains each. */
 export interface Numbering {
   once: number;
   answered: number;
@@ -116,6 +119,7 @@ export interface QueryResult {
   count: number;
 }
 
+/** The result of `lifetime`. */
 export interface LifetimeResult {
   /** In seconds since 1970. */
   expires: number | null;
@@ -127,6 +131,7 @@ export interface Ticket {
   chunk_bytes: number;
 }
 
+/** The parameters of `transaction` and `command`. */
 interface OtherParams {
   operations: WriteParams[];
   text: string;

@@ -10,7 +10,7 @@ export type Asked = {
     resolve: (result: any) => void;
     reject: (error: NuntwistError) => void;
 };
-export type Phase = "waiting" | "preparing" | "opening" | "open" | "loggingIn" | "checkingUser" | "pausedAtLogin" | "catchingUp" | "online" | "paused" | "frozen" | "ended";
+export type Phase = "waiting" | "preparing" | "opening" | "readingToken" | "loggingIn" | "checkingUser" | "pausedAtLogin" | "catchingUp" | "online" | "paused" | "frozen" | "ended";
 export type ConnectionEvents = {
     /**
      * A new socket has sent its login, which watches may follow.
@@ -37,7 +37,7 @@ export type ConnectionEvents = {
     /**
      * A repeated login has ended, so writes may be sent again.
      */
-    onRenewal: () => void;
+    onRelogin: () => void;
     /**
      * An outage has ended, and the socket has survived it.
      */
@@ -115,9 +115,9 @@ export declare class ClientConnection {
     get hasSentLogin(): boolean;
     get canWrite(): boolean;
     /** Whether the node has lost its engine, and keeps the socket and the watches meanwhile. */
-    get isPaused(): boolean;
+    get hasOutage(): boolean;
     /** Assume the user and the clock offset of an earlier visit, until the first login completes.
-     * @param {Login} login */
+     * @param {Login} login Its `ahead` is the stored `wallOffset` of the clock. */
     assume({ user, ahead }: Login): void;
     /** Generate 32 random hexadecimal digits. */
     random(): string;
@@ -158,7 +158,8 @@ export declare class ClientConnection {
     /** Return the HTTP address of a path on the current node. @param {string} path */
     urlOf(path: string): string;
     /** Track a chunk of an upload, which may be the only request that can reveal a frozen node. It is
-     * aborted when the client reconnects or ends. Returns a function to call when the attempt is over.
+     * aborted when the next attempt to connect has its address, or the connection ends. Returns a
+     * function to call when the chunk's request is over.
      * @param {AbortController} chunk */
     trackChunk(chunk: AbortController): () => void;
     /** Send an HTTP request to the current node, with the user's token.

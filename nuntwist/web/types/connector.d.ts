@@ -23,7 +23,7 @@ export type ConnectorEvents = {
      */
     onTokenError: (error: any) => void;
 };
-export declare const LAST_RETRY_MS = 15000;
+export declare const MAX_RETRY_MS = 15000;
 /** Decides when, and at which URL, a connection opens its next WebSocket. */
 export declare class Connector {
     #private;
@@ -32,7 +32,7 @@ export declare class Connector {
     /** @param {string[]} urls the addresses of the nodes' WebSockets
      * @param {TokenSource} tokens @param {ConnectorEvents} events */
     constructor(urls: string[], tokens: TokenSource, events: ConnectorEvents);
-    /** Whether each URL has failed since the session was last online. */
+    /** Whether there were as many failures as URLs since the session was last online. */
     get hasEachFailed(): boolean;
     /** Whether the latest attempt has not reached its node. */
     get isUnreachable(): boolean;

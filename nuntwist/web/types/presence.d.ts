@@ -26,7 +26,7 @@ export declare class EphemeralKeys {
      * @param {PendingRequest} request @param {AnyResult} result */
     record(request: PendingRequest, result: AnyResult): void;
     /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending
-     * merge needs the key, so it is a reason to wait only if the node may have refused it, or if its
-     * request has a condition: the renewal would store its patch, or change the version. */
+     * merge needs the key, so it normally does not delay the renewal. It does if its patch was part
+     * of a refused renewal, or if its request has a condition, which the new version would break. */
     renew(): void;
 }

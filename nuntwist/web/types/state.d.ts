@@ -52,7 +52,7 @@ export type Subscription = {
      * Whether it has waited for such writes, so that its next request
      * waits for no further ones.
      */
-    isRetry?: boolean;
+    hasWaited?: boolean;
 };
 export type Window = {
     keys: string[];
@@ -121,7 +121,7 @@ export type StateEvents = {
  *   send again.
  * @property {Promise<void>} [earlierWrites] It is fulfilled when the writes have settled that were
  *   pending at its request. They may not have run before it, and may grant the right to watch.
- * @property {boolean} [isRetry] Whether it has waited for such writes, so that its next request
+ * @property {boolean} [hasWaited] Whether it has waited for such writes, so that its next request
  *   waits for no further ones. */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query

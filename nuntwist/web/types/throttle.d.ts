@@ -40,6 +40,7 @@ export declare class ThrottleAdvice {
     count(request: PendingRequest): void;
     /** Warn once that a rate limit delays throttled writes. @param {PendingRequest} request */
     noteDelay({ isThrottled, params }: PendingRequest): void;
-    /** Suggest the option once, if a rate limit has refused a burst. @param {PendingRequest} request */
+    /** Suggest the option once, if a rate limit has refused a burst.
+     * @param {PendingRequest} request */
     noteRefusal(request: PendingRequest): void;
 }

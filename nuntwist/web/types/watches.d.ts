@@ -36,16 +36,16 @@ export type Watch = {
      */
     refusal?: string;
     /**
-     * Tries it again after it has exceeded a rate.
+     * Tries it again after a rate limit.
      */
-    timer?: ReturnType<typeof setTimeout>;
+    retryTimer?: ReturnType<typeof setTimeout>;
     /**
      * The writes after which its last refusal is tried again.
      */
-    awaited?: Promise<void>;
+    earlierWrites?: Promise<void>;
     /**
-     * Reports a refusal for which such writes
-     * take too long.
+     * Reports the refusal if the retry has not
+     * succeeded within REPORT_REFUSAL_MS.
      */
     reportTimer?: ReturnType<typeof setTimeout>;
 };
@@ -100,8 +100,8 @@ export declare class Watches {
     /** Stop the watches that the node has refused, and report that. A watch is retried after the next
      * login, or after the wait of a rate limit, if that can help. Otherwise it ends.
      *
-     * A forbidden watch is also retried when the writes have settled that it may have overtaken, such
-     * as the one that joins a room. Its refusal is reported only if that fails too, or is slow.
+     * A forbidden watch is also retried when its earlier writes have settled. Its refusal is reported
+     * if that retry fails, or after REPORT_REFUSAL_MS.
      * @param {Subscription | undefined} subscription of the watches; undefined for all
      * @param {NuntwistError} error */
     refuse(subscription: Subscription | undefined, error: NuntwistError): void;

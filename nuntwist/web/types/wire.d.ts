@@ -18,6 +18,7 @@ export interface LoginParams {
     token?: string | null;
     user?: string;
     session: string;
+    /** This asks the node to keep the session during an outage. */
     client: "pause";
 }
 export interface LoginResult {
@@ -47,7 +48,8 @@ export interface WriteParams {
     keep_ttl?: boolean;
     renew?: boolean;
 }
-/** The parameters with which the node runs a write once, and in order. */
+/** The parameters with which the node runs a write once, and in order. The section "Repeating a
+ * write" of docs/reference/json.md explains each. */
 export interface Numbering {
     once: number;
     answered: number;
@@ -98,6 +100,7 @@ export interface QueryResult {
     next?: string;
     count: number;
 }
+/** The result of `lifetime`. */
 export interface LifetimeResult {
     /** In seconds since 1970. */
     expires: number | null;
@@ -107,6 +110,7 @@ export interface Ticket {
     url: string;
     chunk_bytes: number;
 }
+/** The parameters of `transaction` and `command`. */
 interface OtherParams {
     operations: WriteParams[];
     text: string;
