@@ -5,6 +5,9 @@ import { MAX_UNANSWERED, THROTTLE_MS } from "./throttle.js";
 /** @import { ClientConnection } from "./connection.js" */
 /** @import { Requests } from "./requests.js" */
 
+/** The longest time for which the newest throttled message of a key waits for a rate limit. */
+const MAX_MESSAGE_WAIT_MS = 5_000;
+
 /** The published messages of a session. */
 export class Publisher {
   #connection;
@@ -12,7 +15,8 @@ export class Publisher {
   /** The throttled keys whose interval is running, each with its next message, if any.
    * @type {Map<string, {send: () => void, drop: () => void} | undefined>} */
   #intervals = new Map();
-  /** How many throttled messages of each key have no response. @type {Map<string, number>} */
+  /** How many throttled messages of each key have no response, and the last that was sent.
+   * @type {Map<string, {count: number, last?: object}>} */
   #unanswered = new Map();
 
   /** @param {ClientConnection} connection @param {Requests} requests */
@@ -28,7 +32,8 @@ export class Publisher {
   }
 
   /** Send a message, unless a newer one for its key replaces it or there is no connection. The
-   * promise of a message that is dropped in these ways is fulfilled.
+   * promise of a message that is dropped in these ways is fulfilled. If a rate limit refuses the
+   * newest message, it is sent again, so that the listeners do not keep an old value.
    * @param {{key: string, value: any}} params @param {AbortSignal} [signal]
    * @returns {Promise<void>} */
   async publishThrottled(params, signal) {
@@ -43,13 +48,21 @@ export class Publisher {
     }
     this.#intervals.set(key, undefined);
     this.#startInterval(key);
-    this.#count(key, 1);
+    const unanswered = this.#unanswered.get(key) ?? { count: 0 };
+    this.#unanswered.set(key, unanswered);
+    unanswered.count++;
+    unanswered.last = params;
     try {
       await this.publish(params, signal);
     } catch (/** @type {any} */ error) {
-      if (error.kind !== "outcome_unknown" && error !== this.#connection.ended) throw error;
+      if (error.kind === "outcome_unknown" || error === this.#connection.ended) return;
+      const wait = error.data?.retry_after_ms;
+      if (!(unanswered.last === params && wait <= MAX_MESSAGE_WAIT_MS)) throw error;
+      await new Promise((resolve) => setTimeout(resolve, wait));
+      const isNewest = unanswered.last === params && !this.#intervals.get(key);
+      if (isNewest) return this.publishThrottled(params, signal);
     } finally {
-      this.#count(key, -1);
+      if (--unanswered.count === 0) this.#unanswered.delete(key);
     }
   }
 
@@ -61,18 +74,11 @@ export class Publisher {
    * its messages have no response. @param {string} key */
   #startInterval(key) {
     setTimeout(() => {
-      const isStalled = (this.#unanswered.get(key) ?? 0) >= MAX_UNANSWERED;
+      const isStalled = (this.#unanswered.get(key)?.count ?? 0) >= MAX_UNANSWERED;
       if (isStalled && this.#canSend) return this.#startInterval(key);
       const next = this.#intervals.get(key);
       this.#intervals.delete(key);
       next?.send();
     }, THROTTLE_MS);
-  }
-
-  /** @param {string} key @param {number} change */
-  #count(key, change) {
-    const count = (this.#unanswered.get(key) ?? 0) + change;
-    if (count) this.#unanswered.set(key, count);
-    else this.#unanswered.delete(key);
   }
 }

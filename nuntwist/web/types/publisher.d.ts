@@ -1,7 +1,5 @@
 import type { ClientConnection } from "./connection.js";
 import type { Requests } from "./requests.js";
-/** @import { ClientConnection } from "./connection.js" */
-/** @import { Requests } from "./requests.js" */
 /** The published messages of a session. */
 export declare class Publisher {
     #private;
@@ -14,7 +12,8 @@ export declare class Publisher {
         value: any;
     }, signal?: AbortSignal): Promise<void>;
     /** Send a message, unless a newer one for its key replaces it or there is no connection. The
-     * promise of a message that is dropped in these ways is fulfilled.
+     * promise of a message that is dropped in these ways is fulfilled. If a rate limit refuses the
+     * newest message, it is sent again, so that the listeners do not keep an old value.
      * @param {{key: string, value: any}} params @param {AbortSignal} [signal]
      * @returns {Promise<void>} */
     publishThrottled(params: {

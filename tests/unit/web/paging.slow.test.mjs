@@ -1,5 +1,5 @@
 // What a list of `watchPages` costs over time, against a model of `context.paginate`.
-// calls.test.mjs has the tests with a real node, and
+// tests/integration/javascript/calls.test.mjs has the tests with a real node.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

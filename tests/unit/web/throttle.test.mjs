@@ -267,3 +267,39 @@ test("a message that waits during a stall is dropped with the connection", async
   page.db.publish("cursor", 41, THROTTLE);
   assert.deepEqual(page.taken().filter(([method]) => method === "publish"), [["publish", "cursor", 41]]);
 });
+
+/** Refuse the oldest request for a rate limit. */
+const limit = ({ node }, retry_after_ms) =>
+  node.send({ id: node.requests.shift().id, error: { message: "slow down", data: { kind: "rate_limited", retry_after_ms } } });
+
+test("the newest message is sent again after a rate limit, and an older one fails", async (t) => {
+  const page = await canvas(t);
+  const older = page.db.publish("typing", true, THROTTLE).catch(({ kind }) => kind);
+  await page.wait(50);
+  const newest = page.db.publish("typing", false, THROTTLE);
+  await limit(page, 200);
+  await limit(page, 200);
+  await page.wait(200);
+  assert.deepEqual(page.node.requests.map(({ params }) => params.value), [false]);
+  await page.node.respond({});
+  assert.deepEqual([await older, await newest], ["rate_limited", undefined]);
+});
+
+test("a message that waits for a rate limit never follows a newer one", async (t) => {
+  const page = await canvas(t);
+  const replaced = page.db.publish("typing", true, THROTTLE);
+  await limit(page, 200);
+  await page.wait(50);
+  page.db.publish("typing", false, THROTTLE);
+  await page.node.respond({});
+  await page.wait(200);
+  await replaced;
+  assert.deepEqual(page.taken(), []);
+});
+
+test("a message fails if a rate limit would delay it for over five seconds", async (t) => {
+  const page = await canvas(t);
+  const outcome = page.db.publish("typing", true, THROTTLE).catch(({ kind }) => kind);
+  await limit(page, 5001);
+  assert.equal(await outcome, "rate_limited");
+});
