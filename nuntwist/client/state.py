@@ -23,7 +23,14 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import Raw, json, structs
 
-from nuntwist.client.errors import TEMPORARY, Forbidden, NuntwistError, RateLimited, TooLarge
+from nuntwist.client.errors import (
+    TEMPORARY,
+    Forbidden,
+    NuntwistError,
+    RateLimited,
+    TooLarge,
+    error_of,
+)
 from nuntwist.client.requests import Requests
 from nuntwist.client.values import MISSING, Body, KeyValue, Move, matches
 
@@ -436,7 +443,12 @@ class SubscriptionState:
     ) -> None:
         self._asking -= 1
         wanted = [subscription for subscription in subscriptions if subscription.error is None]
+        may_retry = self._retried.isdisjoint(subscriptions)
         if isinstance(outcome, Body):
+            if may_retry and barrier is not None and self._has_forbidden_run(outcome.window):
+                # A function that checks the right itself may have overtaken the writes too.
+                self._forbidden |= dict.fromkeys(wanted, barrier)
+                wanted = []
             for subscription in wanted:
                 self._begin(subscription, outcome)
             self._complete(outcome.position, dict.fromkeys(wanted))
@@ -453,8 +465,7 @@ class SubscriptionState:
             self._leave(str(outcome))
         elif len(subscriptions) == 1:
             for subscription in wanted:
-                may_retry = isinstance(outcome, Forbidden) and subscription not in self._retried
-                if may_retry and barrier is not None:
+                if may_retry and barrier is not None and isinstance(outcome, Forbidden):
                     self._forbidden[subscription] = barrier
                 else:
                     self.end(subscription, outcome)
@@ -464,6 +475,12 @@ class SubscriptionState:
                 self._request(subscription)
         if self.is_connected and not self._asking:
             self._settled()
+
+    def _has_forbidden_run(self, window: str) -> bool:
+        """Whether the result that has just arrived for a window is the error ``forbidden``."""
+        errors = [move.error for move in self._moves if move.id == window]
+        last = errors[-1] if errors else None
+        return last is not None and isinstance(error_of(last.message, last.data), Forbidden)
 
     def _begin(self, subscription: Subscription, response: Body) -> None:
         if isinstance(subscription, Watch):

@@ -75,6 +75,8 @@ const queryTarget = ({ query, isQueryFunction }) => (isQueryFunction ? { call: q
 export class SubscriptionState {
   /** The entries of the watched keys. @type {KeyMap<KeyChange>} */
   known = new KeyMap();
+  /** The subscriptions, by name. @type {Map<string, Subscription>} */
+  subscriptions = new Map();
   /** With `persist`, this is fulfilled when `cache` is set or cannot be used.
    * @type {Promise<void> | undefined} */
   opening;
@@ -85,8 +87,6 @@ export class SubscriptionState {
 
   #connection;
   #events;
-  /** The subscriptions, by name. @type {Map<string, Subscription>} */
-  #subscriptions = new Map();
   /** The subscriptions of patterns. @type {PatternMap<Subscription>} */
   #patterns = new PatternMap();
   /** The subscriptions of live queries and query functions. @type {PatternMap<Subscription>} */
@@ -141,7 +141,7 @@ export class SubscriptionState {
 
   /** Whether the initial data of a subscription has arrived. @param {string} name */
   has(name) {
-    return !!this.#subscriptions.get(name)?.isLoaded;
+    return !!this.subscriptions.get(name)?.isLoaded;
   }
 
   /** The subscriptions that have a key: its patterns, and the live queries that list it.
@@ -188,27 +188,27 @@ export class SubscriptionState {
 
   /** Whether a result is from the cache, and not confirmed yet. @param {string} name */
   isCached(name) {
-    return !!this.#subscriptions.get(name)?.cachedAt;
+    return !!this.subscriptions.get(name)?.cachedAt;
   }
 
   /** Return the current result of a live query.
    * @param {string} name the name of its subscription */
   windowOf(name) {
-    return this.#windows.get(this.#subscriptions.get(name)?.id ?? "");
+    return this.#windows.get(this.subscriptions.get(name)?.id ?? "");
   }
 
   /** Subscribe, unless already subscribed.
    * @param {Subscription} subscription It must be a new object, so that a late response to an
    *   earlier subscription cannot mark this one as loaded. */
   async watch(subscription) {
-    const before = this.#subscriptions.get(subscription.name);
+    const before = this.subscriptions.get(subscription.name);
     if (before && before.hasState >= subscription.hasState) {
       // The new watch shares the response to a request that may be older than some writes.
       if (!subscription.hasWaited) before.earlierWrites = this.#events.whenSettled();
       return;
     }
     if (before) this.#remove(before);
-    this.#subscriptions.set(subscription.name, subscription);
+    this.subscriptions.set(subscription.name, subscription);
     (subscription.query ? this.#queries : this.#patterns).add(subscription);
     if (this.opening && subscription.hasState) {
       subscription.isReadingCache = true;
@@ -224,7 +224,7 @@ export class SubscriptionState {
 
   /** @param {string} name */
   unwatch(name) {
-    const subscription = this.#subscriptions.get(name);
+    const subscription = this.subscriptions.get(name);
     if (!subscription) return;
     const { query } = subscription;
     this.#remove(subscription);
@@ -260,7 +260,7 @@ export class SubscriptionState {
     this.requestWaiting();
     // A node that is cut off from its replica set refuses watches. If there are no subscriptions,
     // send an empty `watch` request to detect that.
-    const hasRequests = [...this.#subscriptions.values()].some(
+    const hasRequests = [...this.subscriptions.values()].some(
       ({ isReadingCache }) => !isReadingCache,
     );
     const ends = [...this.#arriving.values()].map(({ done }) => done);
@@ -273,7 +273,7 @@ export class SubscriptionState {
     this.#batch = [];
     this.#deferred = [];
     this.#arriving.clear();
-    const subscriptions = [...this.#subscriptions.values()];
+    const subscriptions = [...this.subscriptions.values()];
     this.#unrequested = new Set(subscriptions.filter(({ isReadingCache }) => !isReadingCache));
     const isConfirmed = (/** @type {Subscription} */ { hasState, isLoaded, cachedAt }) =>
       hasState && isLoaded && !cachedAt;
@@ -282,7 +282,7 @@ export class SubscriptionState {
 
   /** Forget all subscriptions, live query results and keys. */
   clear() {
-    for (const subscription of this.#subscriptions.values()) this.#remove(subscription);
+    for (const subscription of this.subscriptions.values()) this.#remove(subscription);
     this.#unrequested.clear();
     this.known.clear();
     this.#evict();
@@ -331,13 +331,13 @@ export class SubscriptionState {
 
   /** @param {Subscription} subscription */
   #isActive(subscription) {
-    return this.#subscriptions.get(subscription.name) === subscription;
+    return this.subscriptions.get(subscription.name) === subscription;
   }
 
   /** @param {Subscription} subscription */
   #remove(subscription) {
     this.cache?.release(subscription);
-    this.#subscriptions.delete(subscription.name);
+    this.subscriptions.delete(subscription.name);
     (subscription.query ? this.#queries : this.#patterns).delete(subscription);
     this.#outdated.delete(subscription);
     this.#unload(subscription);
@@ -404,7 +404,7 @@ export class SubscriptionState {
       }
       const patterns = subscriptions
         .map((subscription) => subscription.name)
-        .filter((its) => this.#subscriptions.has(its));
+        .filter((its) => this.subscriptions.has(its));
       /** @type {WatchParams} */
       const params = {
         ...(query ? queryTarget(subscriptions[0]) : { patterns }),

@@ -237,13 +237,17 @@ export class Watches {
       const fromCache = this.#state.isCached(name);
       const hasChanged = result.digest !== last?.digest;
       const hasNewMetadata = callback.length > 1 && fromCache !== last?.fromCache;
+      const error = result.error && new NuntwistError(cloneOf(result.error));
+      const subscription = this.#state.subscriptions.get(name);
+      // A function that checks the right itself may have overtaken the writes too.
+      const isEarly = error?.kind === "forbidden" && subscription?.earlierWrites;
+      if (isEarly && hasChanged && !fromCache) return this.refuse(subscription, error);
       last = { digest: result.digest, fromCache };
       latest.result = result;
-      if (result.error && hasChanged) {
-        const error = new NuntwistError(cloneOf(result.error));
+      if (error && hasChanged) {
         if (isAboutRights(error)) clear();
         report(error, true);
-      } else if (!result.error && (hasChanged || hasNewMetadata)) {
+      } else if (!error && (hasChanged || hasNewMetadata)) {
         isShown = true;
         callback(cloneOf(result.value), { fromCache });
       }

@@ -153,6 +153,8 @@ export declare class SubscriptionState {
     #private;
     /** The entries of the watched keys. @type {KeyMap<KeyChange>} */
     known: KeyMap<KeyChange>;
+    /** The subscriptions, by name. @type {Map<string, Subscription>} */
+    subscriptions: Map<string, Subscription>;
     /** With `persist`, this is fulfilled when `cache` is set or cannot be used.
      * @type {Promise<void> | undefined} */
     opening: Promise<void> | undefined;

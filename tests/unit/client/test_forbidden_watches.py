@@ -28,13 +28,21 @@ write = "anyone"
 rate = "2/minute"
 [functions.greeting]
 call = "anyone"
+[functions.checked]
+call = "anyone"
 """
 CODE = """
-from nuntwist.app import App, Id, QueryContext
+from nuntwist.app import App, Id, QueryContext, Refused
 app = App()
 
 @app.query(shared="messages/{room}/*")
 def greeting(context: QueryContext, room: Id) -> str:
+    return "hello"
+
+@app.query
+def checked(context: QueryContext) -> str:
+    if not context.get(f"members/a/{context.user}"):
+        raise Refused("You are not in this room.", "forbidden")
     return "hello"
 """
 MEMBER = "members/a/signed:ann"
@@ -44,6 +52,7 @@ SUBSCRIPTIONS: dict[str, Callable[[client.Database], client.Stream[Any]]] = {
     "query": lambda db: db.watch("messages/a/*", limit=5),
     "listener": lambda db: db.listen("messages/a/*"),
     "function": lambda db: db.watch_call("greeting", {"room": "a"}),
+    "function with its own check": lambda db: db.watch_call("checked"),
 }
 
 
@@ -122,6 +131,15 @@ def test_a_watch_without_pending_writes_is_refused_at_once() -> None:
     with pytest.raises(client.Forbidden):
         db.watch("messages/a/*").next(1)
     assert db.count_watches("messages/a/*") == 1
+
+
+def test_a_function_that_stays_forbidden_yields_its_error_and_later_its_result() -> None:
+    db = Visitor()
+    db.begin_many()
+    results = db.watch_call("checked")
+    assert isinstance(results.next(1).error, client.Forbidden)
+    db.set(MEMBER, True)
+    assert results.next(1).value == "hello"
 
 
 def test_a_watch_is_retried_once_and_waits_for_no_later_write() -> None:

@@ -5,6 +5,7 @@ import { keepWatching } from "../../../nuntwist/web/bindings/watching.js";
 import { ScriptedNode, settle } from "./scripted_node.mjs";
 
 const ignore = () => {};
+const FORBIDDEN_RUN = { digest: "D", error: { message: "no member", data: { kind: "forbidden" } } };
 
 /** Return an online node. `events` has what the watches of `watch` have shown and reported. */
 async function room(t) {
@@ -114,6 +115,29 @@ test("a listener and a query function are retried too", async (t) => {
   t.mock.timers.tick(5000);
   assert.deepEqual(events, [7, "ben"]);
 });
+
+for (const [name, second, expected] of [
+  ["gets its result", { digest: "E", value: 7 }, 7],
+  ["fails if it raises that again", FORBIDDEN_RUN, "forbidden"],
+]) {
+  test(`a query function that itself raises forbidden is retried, and ${name}`, async (t) => {
+    const { node, db, events, onError, write } = await room(t);
+    const run = async (result) => {
+      await node.chunk({}, [{ id: "W", ...result }]);
+      await node.respond({ position: "1-9-0", reset: true, window: "W" });
+    };
+    const join = write("members/ann");
+    db.watchCall("unread", {}, (count) => events.push(count), onError);
+    write("later");
+    await run(FORBIDDEN_RUN);
+    await node.respond({});
+    assert.deepEqual(events, []);
+    await join();
+    await run(second);
+    t.mock.timers.tick(5000);
+    assert.deepEqual(events, [expected]);
+  });
+}
 
 test("after a reconnect, its data is cleared, and nothing else waits for it", async (t) => {
   const { node, db, events, watch } = await room(t);
