@@ -17,6 +17,7 @@ export type LoadedPage = {
         result?: CallResult;
     };
     error?: NuntwistError;
+    isWithheld?: boolean;
 };
 /** The pages of one call of `watchPages`. */
 export declare class Pages {

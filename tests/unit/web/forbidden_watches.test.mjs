@@ -162,6 +162,30 @@ test("after a reconnect, its data is cleared, and nothing else waits for it", as
   assert.deepEqual(events, [1, 0, 2]);
 });
 
+test("a paged list is hidden while it waits", async (t) => {
+  const { node, db, events, onError } = await room(t);
+  const run = async () => {
+    await node.chunk({}, [{ id: "W", digest: "D", value: { items: ["hello"], ids: ["1"], end: "" } }]);
+    await node.respond({ position: "1-9-0", reset: true, window: "W" });
+  };
+  const runAll = async () => {
+    while (node.requests.length) await (node.requests[0].method === "watch" ? run() : node.respond({}));
+  };
+  let list;
+  db.watchPages("history", {}, {}, (latest) => (list = latest), onError);
+  await runAll();
+  assert.deepEqual([list.items, list.status], [["hello"], "exhausted"]);
+  db.set("members/ann", true);
+  await node.reconnect(t);
+  await node.respond({ user: null, time: 0 });
+  const { id } = node.requests.shift();
+  await node.refuse("forbidden");
+  assert.deepEqual([list.items, list.status], [[], "loading"]);
+  await node.send({ id, result: { version: "1" } });
+  await runAll();
+  assert.deepEqual([list.items, list.status, events], [["hello"], "exhausted", []]);
+});
+
 for (const [name, end] of [
   ["is stopped", ({ stop }) => stop()],
   ["belongs to a closed database", ({ db }) => db.close()],
