@@ -123,6 +123,11 @@ export class Pending {
     return this.#writes.size;
   }
 
+  /** How many writes have settled so far. */
+  get settledCount() {
+    return this.#lastSerial - this.size;
+  }
+
   /** Return a promise that is fulfilled when the writes that are pending now have settled, however
    * many follow them; undefined if none is pending.
    * @returns {Promise<void> | undefined} */

@@ -1,7 +1,7 @@
 // The callbacks of watches and listeners: when they are called, and with which arguments.
 //
 // A `watch` request can overtake a pending write that grants its right, such as joining a room. So
-// `refuse` retries a forbidden watch once, when those writes have settled.
+// `refuse` retries a forbidden watch when those writes have settled.
 
 import { invalid, isAboutRights, NuntwistError, safely } from "./errors.js";
 import { MultiMap } from "./maps.js";
@@ -25,15 +25,20 @@ import { KeyView, PatternView, QueryView } from "./views.js";
  * @property {Function} [hear] The callback of a listener.
  * @property {OnError} [onError]
  * @property {string} [refusal] The kind of the last reported error, until the node accepts it.
- * @property {ReturnType<typeof setTimeout>} [retryTimer] Tries it again after a rate limit.
+ * @property {ReturnType<typeof setTimeout>} [retryTimer] Tries it again after a delay.
  * @property {Promise<void>} [earlierWrites] The writes after which its last refusal is tried again.
  * @property {ReturnType<typeof setTimeout>} [reportTimer] Reports the refusal if the retry has not
  *   succeeded within REPORT_REFUSAL_MS. */
+/** What the request of a retried watch knows of the earlier writes.
+ * @typedef {Pick<Subscription, "hasWaited" | "earlierWrites">} Retry */
 
 /** Background tabs get no animation frames, so their watches are called after this time. */
 const NO_FRAME_MS = 100;
 /** A watch that is forbidden, and waits for earlier writes, reports the refusal after this time. */
 const REPORT_REFUSAL_MS = 5_000;
+/** Until then it is retried this often if writes keep settling, because the one that grants the
+ * right may be followed by many others. */
+const EARLY_RETRY_MS = 1_000;
 
 /** The parameters of a query for the server; undefined if the options ask for all keys. Equal
  * queries have the same JSON text, so that they share one subscription.
@@ -139,10 +144,27 @@ export class Watches {
     for (const watch of [...this.#refused]) this.#retry(watch);
   }
 
-  /** @param {Watch} watch @param {boolean} [hasWaited] whether it has waited for earlier writes */
-  #retry(watch, hasWaited) {
+  /** @param {Watch} watch @param {Retry} [retry] */
+  #retry(watch, retry) {
     clearTimeout(watch.retryTimer);
-    if (this.#refused.delete(watch)) this.#start(watch, hasWaited);
+    if (this.#refused.delete(watch)) this.#start(watch, retry);
+  }
+
+  /** Retry a forbidden watch after its earlier writes, and postpone the report of its refusal.
+   * @param {Watch} watch @param {Promise<void>} earlierWrites @param {NuntwistError} error */
+  #retryAfter(watch, earlierWrites, error) {
+    const { settledCount } = this.#pending;
+    const retryEarly = () => {
+      if (!watch.reportTimer) return;
+      const hasProgress = this.#pending.settledCount > settledCount;
+      if (hasProgress) this.#retry(watch, { hasWaited: true, earlierWrites });
+      else watch.retryTimer = setTimeout(retryEarly, EARLY_RETRY_MS);
+    };
+    watch.reportTimer ??= setTimeout(() => reportRefusal(watch, error), REPORT_REFUSAL_MS);
+    watch.retryTimer = setTimeout(retryEarly, EARLY_RETRY_MS);
+    earlierWrites.then(() => {
+      if (watch.earlierWrites === earlierWrites) this.#retry(watch, { hasWaited: true });
+    });
   }
 
   /** Begin a watch; returns a function that ends it.
@@ -369,9 +391,7 @@ export class Watches {
       if (mayRecover) this.#refused.add(watch);
       if (wait > 0) watch.retryTimer = setTimeout(() => this.#retry(watch), wait);
       watch.earlierWrites = writes;
-      if (!writes) continue;
-      writes.then(() => watch.earlierWrites === writes && this.#retry(watch, true));
-      watch.reportTimer ??= setTimeout(() => reportRefusal(watch, error), REPORT_REFUSAL_MS);
+      if (writes) this.#retryAfter(watch, writes, error);
     }
     for (const watch of refused) {
       if (mayRecover) watch.reset?.();
@@ -420,13 +440,13 @@ export class Watches {
     this.#stop(watch);
   }
 
-  /** @param {Watch} watch @param {boolean} [hasWaited] */
-  #start(watch, hasWaited) {
+  /** @param {Watch} watch @param {Retry} [retry] */
+  #start(watch, retry) {
     this.#watches.add(watch);
     this.#byName.add(watch.subscription.name, watch);
     if (watch.hear) this.#listenerCount++;
     if (this.#ended) return;
-    this.#state.watch({ ...watch.subscription, hasWaited });
+    this.#state.watch({ ...watch.subscription, ...retry });
     // An equal watch may have loaded the result already.
     this.#marked.add(watch);
     this.notifySoon();

@@ -49,8 +49,8 @@ export type Subscription = {
      */
     earlierWrites?: Promise<void>;
     /**
-     * Whether it has waited for such writes, so that its next request
-     * waits for no further ones.
+     * Whether it is a retry after such writes. Its next request then
+     * keeps `earlierWrites` as it is, so that later writes do not count.
      */
     hasWaited?: boolean;
 };
@@ -121,8 +121,8 @@ export type StateEvents = {
  *   send again.
  * @property {Promise<void>} [earlierWrites] It is fulfilled when the writes have settled that were
  *   pending at its request. They may not have run before it, and may grant the right to watch.
- * @property {boolean} [hasWaited] Whether it has waited for such writes, so that its next request
- *   waits for no further ones. */
+ * @property {boolean} [hasWaited] Whether it is a retry after such writes. Its next request then
+ *   keeps `earlierWrites` as it is, so that later writes do not count. */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
  * function has a `result`, and no keys.

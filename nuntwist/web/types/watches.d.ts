@@ -36,7 +36,7 @@ export type Watch = {
      */
     refusal?: string;
     /**
-     * Tries it again after a rate limit.
+     * Tries it again after a delay.
      */
     retryTimer?: ReturnType<typeof setTimeout>;
     /**
@@ -49,6 +49,7 @@ export type Watch = {
      */
     reportTimer?: ReturnType<typeof setTimeout>;
 };
+export type Retry = Pick<Subscription, "hasWaited" | "earlierWrites">;
 /** The watches and listeners of a client. A change marks the watches that it affects, and `notify`
  * visits only these. */
 export declare class Watches {

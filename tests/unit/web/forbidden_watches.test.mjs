@@ -45,7 +45,7 @@ test("a forbidden watch gets its data after the earlier writes, and ignores late
   assert.deepEqual(events, [1]);
 });
 
-test("it is retried only once, although further writes are pending", async (t) => {
+test("it is not retried again after those writes, although further writes are pending", async (t) => {
   const { node, events, watch, methods, write } = await room(t);
   const join = write("members/ann");
   watch();
@@ -59,6 +59,39 @@ test("it is retried only once, although further writes are pending", async (t) =
   await later();
   t.mock.timers.tick(5000);
   assert.deepEqual([methods(), events.length], [["unwatch"], 2]);
+});
+
+test("it is retried each second while writes settle, and so need not wait for all", async (t) => {
+  const { node, events, watch, methods, write } = await room(t);
+  const [first, join] = ["first", "members/ann", "slow"].map(write);
+  watch();
+  await node.refuse("forbidden");
+  await node.respond({});
+  t.mock.timers.tick(1000);
+  assert.deepEqual(methods(), []);
+  await first();
+  t.mock.timers.tick(1000);
+  await node.refuse("forbidden");
+  await node.respond({});
+  await join();
+  t.mock.timers.tick(1000);
+  await node.load({ "messages/1": "hello" });
+  t.mock.timers.tick(5000);
+  assert.deepEqual(events, [1]);
+});
+
+test("after its report, it is retried only when all earlier writes have settled", async (t) => {
+  const { node, events, watch, methods, write } = await room(t);
+  const [first, last] = ["first", "last"].map(write);
+  watch();
+  await node.refuse("forbidden");
+  await node.respond({});
+  t.mock.timers.tick(5000);
+  await first();
+  t.mock.timers.tick(2000);
+  assert.deepEqual([methods(), events], [[], ["forbidden"]]);
+  await last();
+  assert.deepEqual(methods(), ["watch"]);
 });
 
 test("the refusal is reported after five seconds, and the watch is still retried", async (t) => {
@@ -224,6 +257,9 @@ test("a binding reports a refusal although writes keep finishing, and tries agai
   await join();
   t.mock.timers.tick(5000);
   assert.deepEqual(events, ["forbidden"]);
+  // The client's own retry is still in flight when the binding starts a new watch.
+  await node.refuse("forbidden");
+  await node.respond({});
   await node.load({ "messages/1": "hello" });
   assert.deepEqual(events, ["forbidden", 1]);
 });
