@@ -306,8 +306,9 @@ class ClientConnection:
         # The connection may be half-open, so send a probe at the next tick.
         self._quiet_ticks = max(self._quiet_ticks, (PROBE_TICKS - 1) * self._is_ready)
         self._send_waiting()
-        error = self._timeout()
-        return WriteTimeout(f"{error}; it may be done") if request.may_be_done else error
+        if request.may_be_done:
+            return WriteTimeout(f"{self._timeout()}; it may be done")
+        return request.refusal or self._timeout()
 
     def _timeout(self) -> Timeout:
         if self.requests.is_paused and self._is_ready:
@@ -466,9 +467,10 @@ class ClientConnection:
                         self._pause_writes(wait / 1000)
                     self._send_waiting()
                     return
-            elif isinstance(outcome, Forbidden) and self.requests.postpone_forbidden(message.id):
-                self._send_waiting()
-                return
+            elif isinstance(outcome, Forbidden):
+                if self.requests.postpone_forbidden(message.id, outcome):
+                    self._send_waiting()
+                    return
             elif may_retry and not self._is_renewal(message.id):
                 if isinstance(outcome, Unavailable):
                     self.requests.not_done(message.id)

@@ -128,6 +128,7 @@ class PendingRequest:
     :ivar is_held: whether the node has refused it during an outage, so that it waits for the end.
     :ivar has_skipped: whether it is a read or a write whose attempt in flight is ahead of the
         paused writes.
+    :ivar refusal: the error of such an attempt, while the request waits to be repeated.
     """
 
     method: str
@@ -148,6 +149,7 @@ class PendingRequest:
     retry_token: str = ""
     is_held: bool = False
     has_skipped: bool = False
+    refusal: NuntwistError | None = None
 
     @property
     def may_be_done(self) -> bool:
@@ -488,7 +490,7 @@ class Requests:
             self._max_in_flight = 1
         return True
 
-    def postpone_forbidden(self, request_id: int | None) -> bool:
+    def postpone_forbidden(self, request_id: int | None, error: NuntwistError) -> bool:
         """Put a forbidden request back into the queue if it has skipped the paused writes, because
         one of them may grant the right.
 
@@ -499,6 +501,7 @@ class Requests:
             return False
         self.take(request_id)
         request.sent_at = None
+        request.refusal = error
         self._requeue([request])
         return True
 

@@ -68,6 +68,8 @@ const REPEAT_MS = 30 * 60_000;
 /** The maximum number of writes in flight. The node keeps this many results per session, so that it
  * can respond to retries. */
 const MAX_IN_FLIGHT = 64;
+/** A forbidden read waits this long for the paused writes that it has skipped. */
+const FORBIDDEN_READ_MS = 5_000;
 /** The limit on pending requests, and on optimistically applied writes. */
 const MAX_WAITING = 100_000;
 
@@ -245,8 +247,13 @@ export class Requests {
     // A write that was sent ahead of the paused writes does not fail on a rate limit. Queue it
     // again, to be sent in normal order.
     if (request.state === "early" && kind === "rate_limited") return this.notDone(id, 0);
-    // One of the paused writes may grant the right.
-    if (request.hasSkipped && kind === "forbidden") return this.notDone(id, 0);
+    if (request.hasSkipped && error?.data.kind === "forbidden") {
+      // One of the paused writes may grant the right, but a read must not wait for a long backlog.
+      const giveUp = () =>
+        request.state === "queued" && this.#fail(request, new NuntwistError(error));
+      if (isRead(request)) setTimeout(giveUp, FORBIDDEN_READ_MS);
+      return this.notDone(id, 0);
+    }
     this.waiting.delete(id);
     this.#queue.delete(request);
     if (!error) this.#outbox.remove(request);

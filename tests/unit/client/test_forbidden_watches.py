@@ -166,6 +166,16 @@ def test_a_watch_does_not_wait_for_an_abandoned_write() -> None:
         messages.next(40)
 
 
+def test_a_read_that_has_skipped_a_long_pause_is_forbidden_at_its_timeout() -> None:
+    db = Visitor()
+    db.begin_slow_backlog()
+    db.begin(MEMBER)
+    db.driver.run(1)
+    with pytest.raises(client.Forbidden):
+        db.get("messages/a/1", timeout=5)
+    assert db.get("messages/a/1", timeout=60) == "hello"
+
+
 def test_a_closed_watch_is_not_retried() -> None:
     db = Visitor()
     db.begin_slow_backlog()

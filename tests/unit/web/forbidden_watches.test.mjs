@@ -263,3 +263,17 @@ test("a binding reports a refusal although writes keep finishing, and tries agai
   await node.load({ "messages/1": "hello" });
   assert.deepEqual(events, ["forbidden", 1]);
 });
+
+test("a forbidden read waits for paused writes for five seconds at most", async (t) => {
+  const { node, db, events, onError, write } = await room(t);
+  const data = { kind: "rate_limited", retry: true, retry_after_ms: 30_000 };
+  await write("members/ann")({ error: { message: "wait", data } });
+  db.get("messages/1").catch(onError);
+  await node.refuse("forbidden");
+  t.mock.timers.tick(4999);
+  await settle();
+  assert.deepEqual(events, []);
+  t.mock.timers.tick(1);
+  await settle();
+  assert.deepEqual(events, ["forbidden"]);
+});
