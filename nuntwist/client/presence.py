@@ -39,8 +39,6 @@ class EphemeralKeys:
         self._owned: dict[str, _EphemeralKey] = {}
         self._unrenewed: dict[str, None] = {}
         self._refused: dict[str, None] = {}
-        # The pending merges whose patches were part of a refused renewal.
-        self._suspects: set[PendingRequest] = set()
 
     def record(self, request: PendingRequest, result: Body) -> None:
         """Update the remembered ephemeral keys after a successful write."""
@@ -107,16 +105,15 @@ class EphemeralKeys:
         """Set the keys marked for renewal again, except those with a pending write.
 
         A pending merge needs the key, so it normally does not delay the renewal. It does if its
-        patch was part of a refused renewal, or if its request has a condition, which the new
+        patch was part of an earlier renewal, or if its request has a condition, which the new
         version would break.
         """
         if not self._unrenewed:
             return
         writes = [request for request in self._requests if request.kind is RequestKind.WRITE]
-        self._suspects.intersection_update(writes)
         written = set()
         for request in writes:
-            is_doubtful = request.has_condition or request in self._suspects
+            is_doubtful = request.has_condition or request.is_in_renewal
             for operation in request.operations:
                 if is_doubtful or operation["op"] != "merge":
                     written.add(operation.get("key"))
@@ -141,7 +138,7 @@ class EphemeralKeys:
             params["value"] = own.value
         if own.until is not None:
             params["ttl_ms"] = round((own.until - self._seconds()) * 1000)
-        merges = []
+        has_patch = False
         # A merge that has run on the previous connection does not run again.
         for request in retried:
             for merge in (sent for sent in request.operations if sent.get("key") == key):
@@ -149,23 +146,19 @@ class EphemeralKeys:
                     params["value"] = _merged(params["value"], merge["value"])
                 if merge.get("ttl_ms"):
                     params["ttl_ms"] = merge["ttl_ms"]
-                merges.append(request)
-        self._requests.ask("set", params, partial(self._renewed, key, own, merges))
+                request.is_in_renewal = True
+                has_patch = True
+        self._requests.ask("set", params, partial(self._renewed, key, own, has_patch))
 
     def _renewed(
-        self,
-        key: str,
-        own: _EphemeralKey,
-        merges: list[PendingRequest],
-        outcome: Body | NuntwistError,
+        self, key: str, own: _EphemeralKey, has_patch: bool, outcome: Body | NuntwistError
     ) -> None:
         if not isinstance(outcome, NuntwistError):
             return
         if isinstance(outcome, TEMPORARY):
             self._refused[key] = None
-        elif merges:
+        elif has_patch:
             # The node may object only to a patch, so try again when the merges have their outcomes.
-            self._suspects.update(merges)
             self._unrenewed[key] = None
         elif not isinstance(outcome, Forbidden) and self._owned.get(key) is own:
             # The key has expired, or another session has overwritten it. A forbidden key is kept,

@@ -119,6 +119,8 @@ class PendingRequest:
     :ivar is_backlog: whether the request was queued while offline, or is behind a write that was.
     :ivar make_parts: for a combined request, returns a request for each of its operations. If it is
         called, those requests get the outcomes, and ``reply`` gets none.
+    :ivar is_in_renewal: whether it is a retried merge whose patch is also in the renewal of an
+        ephemeral key on this connection.
     :ivar parts: the requests that have replaced it.
     :ivar place: its position among all requests of the session.
     :ivar id: the JSON-RPC id of the attempt in flight; 0 while the request is queued.
@@ -138,6 +140,7 @@ class PendingRequest:
     make_key: Callable[[], str] | None = None
     is_backlog: bool = False
     make_parts: Callable[[], list[PendingRequest]] | None = None
+    is_in_renewal: bool = False
 
     # Only ``Requests`` changes the following fields.
     state: RequestState = RequestState.QUEUED
@@ -224,6 +227,7 @@ class Requests:
         self._last_id = 0
         self._last_number = 0
         self._last_place = 0
+        self._in_renewal: set[PendingRequest] = set()  # Those in flight with ``is_in_renewal``.
         self._write_places: set[int] = set()  # The places of the pending writes.
         self._settled_place = 0  # No pending write has this place or an earlier one.
 
@@ -311,7 +315,12 @@ class Requests:
             once = request.once or self._last_number + 1
             if not self._may_follow(once):
                 return
+            # If the node refuses a renewal, a new merge needs the renewal that follows.
+            if self._in_renewal and not request.may_be_done:
+                return
             self._dequeue(request)
+            if request.is_in_renewal:
+                self._in_renewal.add(request)
             self._send_write(request, once)
 
     def _may_follow(self, once: int) -> bool:
@@ -361,6 +370,7 @@ class Requests:
         """Stop counting a request as pending."""
         self._dequeue(request)
         self._write_places.discard(request.place)
+        self._in_renewal.discard(request)
 
     def _requeue(self, requests: list[PendingRequest]) -> None:
         """Put requests that were sent back into the queue, in their original order."""
@@ -552,6 +562,9 @@ class Requests:
             elif is_still_open:
                 self._sent[request.id] = request
         self._requeue(repeated)
+        self._in_renewal.clear()
+        for request in self._waiting:
+            request.is_in_renewal = False
         self._skipping = {request: None for request in self._waiting if request.may_skip_pause}
         self.make_backlog()
         for request in unknown:

@@ -29,9 +29,6 @@ export class EphemeralKeys {
    * keeps them.
    * @type {Set<string>} */
   #unrenewed = new Set();
-  /** The pending merges whose patches were part of a refused renewal.
-   * @type {WeakSet<PendingRequest>} */
-  #suspects = new WeakSet();
   /** The keys that will be ephemeral once all pending writes have run; undefined if the set must be
    * recomputed.
    * @type {Set<string> | undefined} */
@@ -111,14 +108,14 @@ export class EphemeralKeys {
 
   /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending
    * merge needs the key, so it normally does not delay the renewal. It does if its patch was part
-   * of a refused renewal, or if its request has a condition, which the new version would break. */
+   * of an earlier renewal, or if its request has a condition, which the new version would break. */
   renew() {
     if (!this.#unrenewed.size) return;
     const requests = [...this.#requests.waiting.values()];
     const written = new Set();
     for (const request of requests) {
       const operations = operationsOf(request);
-      const isDoubtful = operations.some(hasCondition) || this.#suspects.has(request);
+      const isDoubtful = operations.some(hasCondition) || request.isInRenewal;
       for (const { op, key } of operations) if (isDoubtful || op !== "merge") written.add(key);
     }
     // A first attempt that is in flight runs before the renewal, and fails if the key is missing.
@@ -136,14 +133,14 @@ export class EphemeralKeys {
     if (!own) return;
     let { value } = own;
     let ttl_ms = own.until ? own.until - this.#connection.clock.elapsed() : undefined;
-    /** @type {PendingRequest[]} */
-    const merges = [];
+    let hasPatch = false;
     // A merge that has run on the previous socket does not run again.
     for (const request of retried) {
       for (const merge of operationsOf(request).filter((operation) => operation.key === key)) {
         if (value !== undefined) value = merged(value, merge.value);
         ttl_ms = merge.ttl_ms ?? ttl_ms;
-        merges.push(request);
+        request.isInRenewal = true;
+        hasPatch = true;
       }
     }
     const repeat = () => {
@@ -155,9 +152,8 @@ export class EphemeralKeys {
     this.#connection.ask("set", params).catch((error) => {
       if (isTemporary(error)) {
         setTimeout(repeat, RENEW_MS);
-      } else if (merges.length) {
+      } else if (hasPatch) {
         // The node may object only to a patch, so try again when the merges have their outcomes.
-        for (const merge of merges) this.#suspects.add(merge);
         repeat();
       } else if (error.kind !== "forbidden" && this.owned.get(key) === own) {
         // The key has expired, or another session has overwritten it. A forbidden key is kept,

@@ -55,10 +55,11 @@ import { WRITE_KINDS } from "./write_kinds.js";
 /** A write as the outbox stores it. @typedef {Call & Attempts} StoredCall */
 /** @typedef {"queued" | "sent" | "resent" | "early"} RequestState */
 /** A pending call. With `isHeld`, the node has refused it during an outage. With `hasSkipped`, it
- * is a read or a write whose attempt in flight is ahead of the paused writes.
+ * is a read or a write whose attempt in flight is ahead of the paused writes. With `isInRenewal`, it
+ * is a retried merge whose patch is also in the renewal of an ephemeral key on this socket.
  * @typedef {Call & Attempts & {id: number, stamp: number, state: RequestState, isHeld?: boolean,
- *   hasSkipped?: boolean, resolve: (result: any) => void, reject: (error: any) => void}}
- *   PendingRequest */
+ *   hasSkipped?: boolean, isInRenewal?: boolean, resolve: (result: any) => void,
+ *   reject: (error: any) => void}} PendingRequest */
 /** A write that has its sequence number.
  * @typedef {PendingRequest & {once: number}} NumberedWrite */
 
@@ -290,7 +291,10 @@ export class Requests {
 
   /** Queue the requests in flight again, because their socket is lost. */
   lost() {
-    for (const request of this.waiting.values()) request.state = "queued";
+    for (const request of this.waiting.values()) {
+      request.state = "queued";
+      request.isInRenewal = false;
+    }
     this.#queue = new Set(this.waiting.values());
     this.#triedEarly = new WeakSet();
   }
@@ -439,6 +443,8 @@ export class Requests {
       const once = this.#numberFor(request);
       if (request.state === "queued") {
         if (once && !this.#mayFollow(earlier, request, once)) return;
+        // If the node refuses a renewal, a new merge needs the renewal that follows.
+        if (once && !request.sent && earlier.some(({ isInRenewal }) => isInRenewal)) return;
         if (this.#throttle.holds(request, earlier)) return;
         this.#throttle.close(request);
         if (!this.#outbox.maySend(request)) awaitsOutbox = true;

@@ -27,6 +27,6 @@ export declare class EphemeralKeys {
     record(request: PendingRequest, result: AnyResult): void;
     /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending
      * merge needs the key, so it normally does not delay the renewal. It does if its patch was part
-     * of a refused renewal, or if its request has a condition, which the new version would break. */
+     * of an earlier renewal, or if its request has a condition, which the new version would break. */
     renew(): void;
 }

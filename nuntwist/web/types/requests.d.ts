@@ -75,6 +75,7 @@ export type PendingRequest = Call & Attempts & {
     state: RequestState;
     isHeld?: boolean;
     hasSkipped?: boolean;
+    isInRenewal?: boolean;
     resolve: (result: any) => void;
     reject: (error: any) => void;
 };
