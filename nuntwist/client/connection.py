@@ -637,6 +637,8 @@ class ClientConnection:
         may_ask = self._can_write and self.settings.needs_current and not self._has_asked_time
         if may_ask and self._clock.has_diverged:
             self._has_asked_time = True
+            # A sleep often kills the connection, so give this login only the time of a probe.
+            self._quiet_ticks = max(self._quiet_ticks, PROBE_TICKS)
             self._send_login(self._accepted_token, lambda _error: None)
 
     def _send_login(self, token: str | None, on_error: Callable[[NuntwistError], None]) -> None:
