@@ -15,13 +15,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 import socket
 import ssl
 import time
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any, Unpack, cast
+from typing import Any, Final, Unpack, cast
 
 from websockets.client import ClientProtocol
 from websockets.extensions.permessage_deflate import ClientPerMessageDeflateFactory
@@ -31,11 +32,12 @@ from websockets.uri import WebSocketURI, parse_uri
 
 from nuntwist.client import admin
 from nuntwist.client.calls.arguments import checked
-from nuntwist.client.connection import CLOSE_SECONDS, TRY_AGAIN_LATER, ClientConnection
+from nuntwist.client.connection import CLOSE_SECONDS, INHERITED, TRY_AGAIN_LATER, ClientConnection
 from nuntwist.client.database import Database, Login, Transport
 from nuntwist.client.errors import Invalid
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.files.reader import AsyncFile
+from nuntwist.client.forks import track_connection
 from nuntwist.client.health import HEALTH_SECONDS, HealthCheck
 from nuntwist.client.proxy import MAX_RESPONSE, Proxy
 from nuntwist.client.requests import Reply
@@ -45,6 +47,8 @@ from nuntwist.client.waiting import Start
 from nuntwist.client.watches import Stream
 
 __all__ = ["Admin", "AsyncFile", "Database", "Stream", "connect"]
+
+_OTHER_LOOP: Final = "this database was connected in another event loop"
 
 
 @checked
@@ -96,6 +100,7 @@ class LoopDriver:
         self, settings: ConnectionSettings, loop: asyncio.AbstractEventLoop | None = None
     ) -> None:
         self._loop = loop or asyncio.get_running_loop()
+        self._process = os.getpid()
         self._tls = _tls_context(settings)
         self._proxies = proxies_of(settings)
         self._socket: _WebSocket | None = None
@@ -103,10 +108,12 @@ class LoopDriver:
         self._tasks: set[asyncio.Task[None]] = set()
         self.connection = ClientConnection(settings, self)
         self.backend = self.connection
+        track_connection(self.connection)
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
         if asyncio.get_running_loop() is not self._loop:
-            raise Invalid("this database was connected in another event loop")
+            is_inherited = os.getpid() != self._process
+            raise Invalid(INHERITED if is_inherited else _OTHER_LOOP)
         future: asyncio.Future[Any] = self._loop.create_future()
         cancel = self.connection.wait(start, timeout, partial(_settle, future))
         try:

@@ -25,6 +25,7 @@ from nuntwist.client import admin, database, watches
 from nuntwist.client.asyncio import LoopDriver
 from nuntwist.client.calls.arguments import checked
 from nuntwist.client.calls.options import Timed
+from nuntwist.client.connection import INHERITED
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Closed, Invalid
 from nuntwist.client.files.reader import AsyncFile
@@ -433,7 +434,7 @@ class _Driver:
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
         if self._thread.is_inherited:
-            raise Invalid("this database was connected before a fork: connect in each process")
+            raise Invalid(INHERITED)
         if self._thread.is_current:
             raise Invalid("on_status must not wait for the database")
         outcomes: list[object] = []

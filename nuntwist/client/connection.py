@@ -14,6 +14,7 @@ A connection is in one :class:`ConnectionPhase`, which changes as follows::
     PAUSED_AT_LOGIN  CATCHING_UP      the outage has ended (_end_outage)
     any but ENDED    WAITING          an attempt has failed, or the connection is lost (lost)
     any              ENDED            the session is closed or refused (_end)
+    any              ENDED            the process is a forked child (mark_inherited)
 
 The JavaScript client has the same phases and three more, in nuntwist/web/connection.js. This module
 does no I/O; its :class:`Host` does.
@@ -37,6 +38,7 @@ from nuntwist.client.errors import (
     TEMPORARY,
     Closed,
     Forbidden,
+    Invalid,
     NotFound,
     NuntwistError,
     OutcomeUnknown,
@@ -86,6 +88,7 @@ CLOSE_SECONDS: Final = 1.0
 TRY_AGAIN_LATER: Final = 4013
 """The close code with which a full node refuses a WebSocket."""
 NODE_FULL: Final = "the node is full"
+INHERITED: Final = "this database was connected before a fork: connect in each process"
 NO_ENGINE: Final = "it cannot reach its engine (PostgreSQL or NATS)"
 _logger = logging.getLogger("nuntwist.client")
 
@@ -216,6 +219,14 @@ class ClientConnection:
     def close(self) -> None:
         """End the session, with its requests, its subscriptions and its ephemeral keys."""
         self._end("closed", Closed("the database was closed"))
+
+    def mark_inherited(self) -> None:
+        """Report ``closed`` in a forked child. Unlike :meth:`close`, this calls neither the host
+        nor the program, because the session lives on in the parent."""
+        if self.error is None:
+            self.error = Invalid(INHERITED)
+            self.status = "closed"
+            self._phase = ConnectionPhase.ENDED
 
     def wait(self, start: Start, timeout: float | None, finish: Reply) -> Callable[[], None]:
         """Call ``wait_for``, using the event loop of this connection for the timeout."""
@@ -575,6 +586,9 @@ class ClientConnection:
         self._prepare()
 
     def _dial(self, token_error: NuntwistError | None = None) -> None:
+        if self.error is not None:
+            # Under gevent, the timers survive a fork. A login would close the parent's connection.
+            return
         self._token_error = token_error
         self._phase = ConnectionPhase.OPENING
         connector = self._connector

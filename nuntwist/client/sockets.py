@@ -10,7 +10,9 @@ import asyncio
 import socket
 from typing import Final
 
-from aiohappyeyeballs import start_connection
+from aiohappyeyeballs import AddrInfoType, start_connection
+
+from nuntwist.client.forks import track_socket
 
 ATTEMPT_DELAY: Final = 0.25
 """The seconds without a response after which the next address is tried too."""
@@ -28,4 +30,13 @@ async def open_socket(host: str, port: int) -> socket.socket:
         addresses = socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST, **tcp)
     except socket.gaierror:
         addresses = await asyncio.get_running_loop().getaddrinfo(host, port, **tcp)
-    return await start_connection(addresses, happy_eyeballs_delay=ATTEMPT_DELAY)
+    return await start_connection(
+        addresses, happy_eyeballs_delay=ATTEMPT_DELAY, socket_factory=_new_socket
+    )
+
+
+def _new_socket(address: AddrInfoType) -> socket.socket:
+    family, kind, protocol, *_ = address
+    created = socket.socket(family, kind, protocol)
+    track_socket(created)
+    return created

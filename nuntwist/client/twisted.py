@@ -44,6 +44,7 @@ from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Invalid
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.files.reader import AsyncFile
+from nuntwist.client.forks import track_connection, track_socket
 from nuntwist.client.health import HEALTH_SECONDS, CancellableCall, HealthCheck
 from nuntwist.client.name_endpoint import NameEndpoint
 from nuntwist.client.proxy import Proxy
@@ -224,6 +225,7 @@ class _Driver:
         if reactor is None:
             from twisted.internet import reactor
         self._reactor = reactor
+        self._is_real = isinstance(reactor, ReactorBase)
         self._trusted = _trust_root(settings)
         self._proxies = {} if is_direct else proxies_of(settings)
         self._socket: _WebSocket | None = None
@@ -232,6 +234,9 @@ class _Driver:
         self._closed: Deferred[None] | None = None
         self.connection = ClientConnection(settings, self)
         self.backend = self.connection
+        if self._is_real:
+            # twistd forks a daemon before the reactor runs, and that child keeps the connection.
+            reactor.callWhenRunning(track_connection, self.connection)
 
     async def wait(self, start: Start, timeout: float | None) -> Any:
         done: Deferred[list[Any]] = Deferred(lambda _: cancel())
@@ -267,7 +272,7 @@ class _Driver:
 
     def steady_seconds(self) -> float:
         # The time of a real reactor is the wall time. A simulated reactor has only one clock.
-        return time.monotonic() if isinstance(self._reactor, ReactorBase) else self.seconds()
+        return time.monotonic() if self._is_real else self.seconds()
 
     def call_later(self, seconds: float, function: Callable[[], object]) -> CancellableCall:
         timer: CancellableCall = self._reactor.callLater(seconds, function)
@@ -292,6 +297,8 @@ class _Driver:
             serverConnectionDropTimeout=0,
         )
         self._connecting = self._endpoint(url).connect(factory)
+        if self._is_real:
+            self._connecting.addCallback(lambda _: track_socket(cast(Any, socket.transport)))
         self._connecting.addErrback(lambda failure: socket.lost(_reason(failure)))
 
     def _endpoint(self, url: str) -> IStreamClientEndpoint:

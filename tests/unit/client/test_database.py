@@ -50,6 +50,18 @@ def test_what_json_cannot_hold_is_refused_before_it_is_sent(db: MemoryDatabase, 
     assert len(db.driver.sent) == sent
 
 
+def test_an_inherited_connection_does_not_reconnect_although_its_timers_run(
+    db: MemoryDatabase,
+) -> None:
+    """That happens under gevent, and the login would close the connection of the parent."""
+    opened: list[str] = []
+    db.driver.cut()
+    db.driver.open = opened.append  # type: ignore[assignment]  # It records the attempts.
+    db.driver.connection.mark_inherited()
+    db.driver.run(30)
+    assert (db.status, opened) == ("closed", [])
+
+
 def test_a_request_that_cannot_be_sent_uses_no_sequence_number(db: MemoryDatabase) -> None:
     with pytest.raises(client.TooLarge):
         db.set("k", "x" * (2 << 20))
