@@ -8,6 +8,7 @@ import { createContext, runInContext } from "node:vm";
 const FIRST_RESULTS = {
   "JavaScript client": "docs/guide/javascript",
   index: "docs/guide/queries",
+  "feature flags": "docs/guide/feature-flags",
   cron: "docs/guide/functions",
   webhook: "docs/guide/webhooks",
   "environment variables": "docs/guide/environment",

@@ -374,7 +374,8 @@ def test_python_in_the_documents_runs(tmp_path: Path, monkeypatch: pytest.Monkey
     # classic.md creates this file with a shell command before its Python example.
     Path("board.secret").write_text("0c6b1f0f6f5b4a0fbd3d0a9b7e3c1d52\n")
     # These need real nodes, so tests in tests/integration run them.
-    guides = [ROOT / f"docs/guide/{name}.md" for name in ("python", "sites", "nextjs")]
+    names = "python", "sites", "nextjs", "feature-flags", "web-frameworks"
+    guides = [ROOT / f"docs/guide/{name}.md" for name in names]
     elsewhere = ROOT / "README.md", *guides
     with_tac_files = ROOT / "docs/guide/twistd.md", ROOT / "docs/guide/plugins.md"
     standalone = [page for page in PAGES if page not in (*elsewhere, *with_tac_files)]
