@@ -32,10 +32,11 @@ async def keep_summary(db: Database) -> None:
     """Update the key ``summary`` whenever any client changes the cards."""
     while True:
         try:
-            async for cards in db.watch("cards/*", type=Card):
-                votes = sum(card.votes for card in cards.values())
-                # With timeout=None, the write waits until the node is available again.
-                await db.set("summary", {"cards": len(cards), "votes": votes}, timeout=None)
+            async with db.watch("cards/*", type=Card) as watch:
+                async for cards in watch:
+                    votes = sum(card.votes for card in cards.values())
+                    # With timeout=None, the write waits until the node is available again.
+                    await db.set("summary", {"cards": len(cards), "votes": votes}, timeout=None)
             return  # The database was closed.
         except NuntwistError as error:
             log.error("the summary is not current: %s", error)

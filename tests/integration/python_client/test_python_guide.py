@@ -21,9 +21,11 @@ EXAMPLES = ROOT / "examples"
 GUIDE = (ROOT / "docs/guide/python.md").read_text()
 TEST_OF_A_BACK_END = blocks(ROOT / "docs/guide/testing.md", "python")[-1]
 TEST_OF_THE_VIEWS = """
+import asyncio, gc
 import django.test
 from django.conf import settings
 from fastapi.testclient import TestClient
+from nuntwist.client.asyncio import connect
 from service import app
 
 def test_each_view_adds_a_card(nuntwist_db, monkeypatch):
@@ -36,6 +38,32 @@ def test_each_view_adds_a_card(nuntwist_db, monkeypatch):
         for client in (fastapi_client, django.test.Client()):
             key = client.post("/cards?text=Picnic").json()["key"]
             assert nuntwist_db.get(key) == {"text": "Picnic"}
+
+def test_the_stream_ends_its_watch_when_the_visitor_leaves(nuntwist_db):
+    async def visit():
+        async with connect(nuntwist_db.url, nuntwist_db.name, token=nuntwist_db.token) as db:
+            app.state.db = db
+            bodies = asyncio.Queue()
+            has_left = asyncio.Event()
+
+            async def receive():
+                await has_left.wait()
+                return {"type": "http.disconnect"}
+
+            scope = {"type": "http", "method": "GET", "path": "/cards/events"}
+            scope |= {"query_string": b"", "headers": []}
+            request = asyncio.create_task(app(scope, receive, bodies.put))
+            await bodies.get()
+            assert (await bodies.get())["body"] == b"data: {}\\n\\n"
+            await db.set("cards/1", 1)
+            assert (await bodies.get())["body"] == b'data: {"cards/1": 1}\\n\\n'
+            has_left.set()
+            await request
+            await db.get("cards/1")
+            assert list(db._backend.state) == []
+
+    gc.disable()
+    asyncio.run(visit())
 """
 
 
@@ -65,12 +93,12 @@ def test_a_program_prints_what_the_guide_says(name: str, url: str, tmp_path: Pat
 
 
 def test_the_guides_to_testing_and_web_frameworks_work(tmp_path: Path) -> None:
-    service, urls = blocks(ROOT / "docs/guide/web-frameworks.md", "python")
-    (tmp_path / "service.py").write_text(service)
+    service, urls, stream = blocks(ROOT / "docs/guide/web-frameworks.md", "python")
+    (tmp_path / "service.py").write_text(service + stream)
     (tmp_path / "urls.py").write_text(urls)
     (tmp_path / "test_views.py").write_text(TEST_OF_THE_VIEWS)
     (tmp_path / "test_service.py").write_text(TEST_OF_A_BACK_END)
-    assert "2 passed" in python(tmp_path, *PYTEST)
+    assert "3 passed" in python(tmp_path, *PYTEST)
 
 
 def test_the_code_of_a_user_passes_mypy_strict(tmp_path: Path) -> None:
