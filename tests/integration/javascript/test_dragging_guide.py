@@ -391,6 +391,36 @@ def test_the_last_drop_wins_if_two_users_drag_the_same_shapes(canvas: Canvas) ->
     canvas.expect_dropped(0, 100)
 
 
+def test_a_shape_that_another_user_holds_is_grabbed_where_it_is_shown(canvas: Canvas) -> None:
+    select_all(canvas.ben)
+    grab(canvas.ann)
+    move(canvas.ann, 0, 100)
+    canvas.expect_shown(canvas.ben, 0, 100)
+    grab(canvas.ben, 0, 100)
+    move(canvas.ben, 10, 100)
+    canvas.ann.mouse.up()
+    wait_until(lambda: stored(canvas.db) == canvas.moved(0, 100), "the first drop is stored")
+    canvas.ben.mouse.up()
+    canvas.expect_dropped(10, 100)
+
+
+def test_a_second_undo_does_not_restore_what_another_user_has_deleted(canvas: Canvas) -> None:
+    canvas.ann.keyboard.press("Delete")
+    wait_until(lambda: stored(canvas.db) == {}, "the shapes are deleted")
+    canvas.ann.keyboard.press("Control+z")
+    canvas.expect_dropped(0, 0)
+    canvas.delete_last()
+    expect(canvas.ann.locator(SHAPES)).to_have_count(49)
+    canvas.ann.keyboard.press("Control+z")
+    # The drop follows any write that the second undo has made.
+    grab(canvas.ann)
+    move(canvas.ann, 1, 0)
+    canvas.ann.mouse.up()
+    first = next(iter(canvas.corners))
+    wait_until(lambda: stored(canvas.db)[first] == (1, 100), "the drop is stored")
+    assert len(stored(canvas.db)) == 49
+
+
 @pytest.mark.parametrize("count", [6, 50, 300])
 def test_a_deletion_leaves_no_ghost_and_can_be_undone(canvas: Canvas, warnings: list[str]) -> None:
     canvas.ann.keyboard.press("Delete")
