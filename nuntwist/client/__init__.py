@@ -24,7 +24,7 @@ request. ``settings`` checks the arguments of ``connect``, ``write_kinds`` descr
 write, and ``generated_keys`` makes the keys of ``add``. ``errors`` has the exceptions, ``env_file``
 reads the variables of a ``.env`` file, ``proxy`` chooses an HTTP proxy, ``sockets`` and
 ``name_endpoint`` connect asyncio and Twisted to a host with several addresses, ``health`` checks
-nodes, ``forks`` closes the connections that a child process inherits,
+nodes, ``forks`` detaches a child process from its parent's connections,
 ``tokens`` fetches and renews tokens, ``files`` transfers files, ``child_node`` starts a node in a
 child process, and ``testing`` uses that for the tests of an application. ``mistakes`` reports,
 during development, the calls that probably lose data.

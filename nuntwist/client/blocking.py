@@ -29,7 +29,8 @@ from nuntwist.client.connection import INHERITED
 from nuntwist.client.database import Login, Transport
 from nuntwist.client.errors import Closed, Invalid
 from nuntwist.client.files.reader import AsyncFile
-from nuntwist.client.settings import ConnectionSettings
+from nuntwist.client.forks import track_wake_up
+from nuntwist.client.settings import ConnectionSettings, Status
 from nuntwist.client.waiting import Start
 from nuntwist.client.watches import Item, Message, T, Wrapper
 
@@ -160,6 +161,17 @@ class File(io.BufferedReader):
 class Database(database.DatabaseWrapper):
     """A connection whose calls block; see :class:`nuntwist.client.database.Database`."""
 
+    def __init__(self, inner: database.Database) -> None:
+        super().__init__(inner)
+        self._process = os.getpid()
+
+    @property
+    def status(self) -> Status:
+        """The state of the connection: ``connecting``, ``online``, ``offline``, ``refused`` or
+        ``closed``. The last two are final. It is ``closed`` in a forked child."""
+        # uWSGI forks without calling Python's handlers.
+        return self.inner.status if os.getpid() == self._process else "closed"
+
     get = _blocking(database.Database.get)
     get_versioned = _blocking(database.Database.get_versioned)
     expires_at = _blocking(database.Database.expires_at)
@@ -263,7 +275,7 @@ class _DaemonThreads(ThreadPoolExecutor):
 
 
 @contextmanager
-def _private_loop() -> Iterator[None]:
+def _private_loop(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
     """If the current thread is a greenlet, hide its event loop from the other greenlets.
 
     With gevent or eventlet, all threads are greenlets of one system thread, for which asyncio
@@ -275,6 +287,8 @@ def _private_loop() -> Iterator[None]:
     if greenlet is None or (own := greenlet.getcurrent()).parent is None:
         yield
         return
+    if (wake_up := getattr(loop, "_ssock", None)) is not None:
+        track_wake_up(wake_up)
     root = own
     while root.parent is not None:
         root = root.parent
@@ -374,7 +388,7 @@ class _LoopThread:
     def _run(self) -> None:
         self.running.add(self)
         try:
-            with _private_loop():
+            with _private_loop(self._loop):
                 self._loop.run_until_complete(self._stopped.wait())
                 self._loop.run_until_complete(self.driver.stop())
         finally:

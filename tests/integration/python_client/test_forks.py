@@ -84,6 +84,30 @@ if os.fork() == 0:
     os._exit(0)
 os.wait()
 """
+WITHOUT_HANDLERS = """
+import ctypes, os, sys
+from nuntwist.client import connect
+db = connect(sys.argv[1], "board", token="tok")
+if ctypes.PyDLL(None).fork() == 0:
+    print(db.status, flush=True)
+    os._exit(0)
+os.wait()
+print(db.status)
+"""
+GEVENT = """
+from gevent import monkey; monkey.patch_all()
+import os, sys, time
+from nuntwist.client import connect
+db = connect(sys.argv[1], "board", token="tok")
+wake_up = db.inner._driver._thread._loop._ssock.fileno()
+inode = os.fstat(wake_up).st_ino
+if os.fork() == 0:
+    time.sleep(0.1)
+    print(db.status, os.fstat(wake_up).st_ino == inode, flush=True)
+    os._exit(0)
+os.wait()
+print(db.status, db.get("missing", "works"))
+"""
 IMPORTS = """
 import sys
 from nuntwist.client import connect
@@ -136,6 +160,15 @@ def test_a_connection_that_belongs_to_the_child_stays_open(
     program: str, printed: str, url: str, tmp_path: Path
 ) -> None:
     assert python(tmp_path, "-c", program, url) == printed
+
+
+def test_a_child_is_closed_also_if_no_fork_handler_runs(url: str, tmp_path: Path) -> None:
+    """That is how uWSGI forks."""
+    assert python(tmp_path, "-c", WITHOUT_HANDLERS, url) == "closed\nonline\n"
+
+
+def test_a_loop_that_survives_under_gevent_takes_no_wake_ups(url: str, tmp_path: Path) -> None:
+    assert python(tmp_path, "-c", GEVENT, url) == "closed False\nonline works\n"
 
 
 def test_connecting_and_watching_import_no_module(url: str, tmp_path: Path) -> None:
