@@ -82,15 +82,17 @@ def node(tmp_path: Path) -> Iterator[Process]:
         yield node
 
 
-def run(node: Process, command: str) -> None:
-    """Run a command of the guide that begins with ``nun-db``."""
+def run(node: Process, command: str) -> str:
+    """Run a command of the guide that begins with ``nun-db``, and return its output."""
     ended = nun_db(*CREDENTIALS, *shlex.split(command)[1:], NUN_URL=url(node))
     assert ended.returncode == 0, ended
+    return ended.stdout.strip()
 
 
 def create_user(node: Process, token: str) -> None:
     for command in blocks(GUIDE, "sh")[0].splitlines()[1:]:
-        run(node, command.replace("YOUR-TOKEN", "app-token").replace("$FLAGS_TOKEN", token))
+        command = command.replace("YOUR-TOKEN", "app-token").replace("$FLAGS_TOKEN", token)
+        assert f"`{run(node, command)}`" in GUIDE.read_text()
 
 
 class Service:
