@@ -217,6 +217,13 @@ def test_the_user_of_the_service_can_only_read_flags(node: Process) -> None:
             db.get("orders/1")
 
 
+def test_the_permission_to_read_suffices(node: Process, tmp_path: Path) -> None:
+    node.admin("use-db app app-token", "set-permissions service r flags/*")
+    run(node, "nun-db set -d app flags/max_items 50")
+    with serving(tmp_path, url(node)) as service:
+        service.wait_for(DEFAULTS | {"max_items": 50})
+
+
 def test_the_form_for_asyncio_follows_the_flags(node: Process, tmp_path: Path) -> None:
     (tmp_path / "flags.py").write_text(READING + TASK)
     python(tmp_path, "-c", FASTAPI, FLAGS_URL=url(node), FLAGS_TOKEN=TOKEN)
