@@ -54,8 +54,8 @@ export class Pending {
    * @type {Map<Operation[], number>} */
   #writes = new Map();
   #lastSerial = 0;
-  /** The calls of `whenSettled` that still wait, each for the writes up to a serial number.
-   * @type {{serial: number, resolve: () => void}[]} */
+  /** The promises of `whenSettled` that still wait, each for the writes up to a serial number.
+   * @type {{serial: number, settled: Promise<void>, resolve: () => void}[]} */
   #barriers = [];
   /** The writes of lasting keys that the outbox cannot store. @type {Set<Operation[]>} */
   #unstorable = new Set();
@@ -133,7 +133,16 @@ export class Pending {
    * @returns {Promise<void> | undefined} */
   whenSettled() {
     if (!this.size) return undefined;
-    return new Promise((resolve) => this.#barriers.push({ serial: this.#lastSerial, resolve }));
+    // Sharing the promise keeps a page that navigates offline from adding one for each watch.
+    const last = this.#barriers.at(-1);
+    if (last?.serial === this.#lastSerial) return last.settled;
+    let resolve = () => {};
+    /** @type {Promise<void>} */
+    const settled = new Promise((fulfil) => {
+      resolve = fulfil;
+    });
+    this.#barriers.push({ serial: this.#lastSerial, settled, resolve });
+    return settled;
   }
 
   /** Whether a reload would lose a pending write, even if the outbox works. */

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { keepWatching } from "../../../nuntwist/web/bindings/watching.js";
+import { Pending } from "../../../nuntwist/web/pending.js";
 import { ScriptedNode, settle } from "./scripted_node.mjs";
 
 const ignore = () => {};
@@ -276,4 +277,16 @@ test("a forbidden read waits for paused writes for five seconds at most", async 
   t.mock.timers.tick(1);
   await settle();
   assert.deepEqual(events, ["forbidden"]);
+});
+
+test("the watches behind the same writes share one promise, however many begin", async () => {
+  const pending = new Pending(undefined, ignore);
+  const [first, second] = [[], []];
+  pending.add(first);
+  const settled = pending.whenSettled();
+  assert.equal(pending.whenSettled(), settled);
+  pending.add(second);
+  assert.notEqual(pending.whenSettled(), settled);
+  pending.drop(first);
+  await settled;
 });
