@@ -236,6 +236,7 @@ class Page:
         if not data:
             self._reconnect("closed")
             return
+        self._audience.received_bytes += len(data)
         data = self._input + data
         at = 0
         if not self._is_open:
@@ -414,6 +415,7 @@ class Audience:
         client was ``sent away`` by an error, or it ``gave up`` on a silent node.
     :ivar attempts: how many connections the clients have begun to open.
     :ivar refusals: how many errors the clients have received, by kind.
+    :ivar received_bytes: how many bytes all clients together have received.
     """
 
     def __init__(
@@ -433,6 +435,7 @@ class Audience:
         self.sockets: dict[int, Page] = {}
         self.current: set[Page] = set()
         self.attempts = 0
+        self.received_bytes = 0
         self.losses: Counter[str] = Counter()
         self.refusals: Counter[str] = Counter()
         self.pages = [Page(self, number) for number in range(count)]

@@ -2,25 +2,29 @@
 
 The pages compress and have a round trip, so their connections become congested as those of browsers
 do. Each hundredth page applies all its changes, and its rows are compared with the written ones.
+
+The baseline of each case is its *floor*: the CPU time of the same writes without watchers, plus
+that of a bare loop which sends as many bytes as the pages have received.
 """
 
 from __future__ import annotations
 
 import json
 import random
+import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
 from threading import Event
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from benchmarks.harness.audience import Audience, Page
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
-from benchmarks.harness.servers import DATABASE, PASSWORD, PATIENCE, USER, Node, ServerError
+from benchmarks.harness.servers import DATABASE, HOST, PASSWORD, PATIENCE, USER, Node, ServerError
 from benchmarks.harness.wire import once, words
 from benchmarks.single_node.processor import processor_seconds, until_idle
 from tests.support.inputs.attacks import Caller, encode
@@ -45,12 +49,18 @@ OWN_KEY_ROUNDS = 10
 CHECK_EVERY = 100
 """One of this many pages applies its changes."""
 PROBE_SECONDS = 0.01
+SEND_BYTES = 32 * 1024
+"""The bare loop of the floor sends at most this many bytes in one call."""
+
+_Write: TypeAlias = Callable[[], None]
+"""Makes the writes of a case. Their values exist beforehand, so creating them delays no page."""
 
 
 class _Case(NamedTuple):
-    """The node's CPU time, and the longest wait of a back end meanwhile; both in seconds."""
+    """The node's CPU time, its floor, and the longest wait of a back end; all in seconds."""
 
     cpu: float
+    floor: float
     wait: float
 
 
@@ -61,7 +71,7 @@ def run(bench: Bench) -> Iterator[Row]:
         bench.say(f"the cost of {pages:,} pages with rows of {size:,} bytes")
         with bench.node() as node, ExitStack() as opened:
             scene = _Scene(bench, node, size, pages, opened)
-            first_title = f"{pages:,} pages open 2,000 rows of {size:,} B"
+            first_title = f"{pages:,} pages open 2,000 rows of {size:,} B, beside the floor"
             cases = {
                 ("open", first_title): scene.open(),
                 ("transactions", "  transactions of 100 rows change all"): scene.transactions(),
@@ -70,9 +80,36 @@ def run(bench: Bench) -> Iterator[Row]:
                 ("own", "  the transactions, and a key of each page"): scene.with_own_keys(),
             }
         for (name, title), case in cases.items():
-            yield Row(f"audience-cost-{size}-{name}", title, "s", Side([case.cpu]))
+            row_name = f"audience-cost-{size}-{name}"
+            yield Row(row_name, title, "s", Side([case.cpu]), Side([case.floor]))
         wait = 1000 * max(case.wait for case in cases.values())
         yield Row(f"audience-cost-{size}-wait", "  longest wait of a back end", "ms", Side([wait]))
+
+
+def _cost_of_sending(connections: int, total_bytes: int) -> float:
+    """Return the CPU seconds of a bare loop that spreads bytes evenly over TCP connections."""
+    with ExitStack() as opened:
+        listener = opened.enter_context(socket.create_server((HOST, 0)))
+        senders, receivers = [], []
+        for _ in range(connections):
+            receiver = socket.create_connection(listener.getsockname(), PATIENCE)
+            receivers.append(opened.enter_context(receiver))
+            sender, _ = listener.accept()
+            sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            senders.append(opened.enter_context(sender))
+        bytes_each = total_bytes // connections
+        seconds = 0.0
+        for start in range(0, bytes_each, SEND_BYTES):
+            data = bytes(min(SEND_BYTES, bytes_each - start))
+            began = time.thread_time()
+            for sender in senders:
+                sender.sendall(data)
+            seconds += time.thread_time() - began
+            for receiver in receivers:
+                unread = len(data)
+                while unread:
+                    unread -= len(receiver.recv(unread))
+        return seconds
 
 
 def _index_of(token: str) -> int:
@@ -107,6 +144,9 @@ class _Scene:
         for page in audience.pages[::CHECK_EVERY]:
             self._views.append({})
             page.on_changes = partial(_apply, self._views[-1])
+        # Nobody watches yet, so these writes give the floors.
+        kinds = (self._prepare_transactions, self._prepare_single_writes, self._prepare_own_keys)
+        self._unwatched_cpu = {prepare: self._cpu_of(prepare()) for prepare in kinds}
         self._connect()
 
     # -- the cases -----------------------------------------------------------------------------
@@ -117,23 +157,11 @@ class _Scene:
 
     def transactions(self) -> _Case:
         """The back end changes all rows in transactions."""
-        return self._measure_writes(partial(self._commit, self._new_transactions(ROW_KEYS)))
+        return self._measure_writes(self._prepare_transactions)
 
     def single_writes(self) -> _Case:
         """The back end changes all rows one by one."""
-        rows = self._new_rows(ROW_KEYS)
-
-        def write() -> None:
-            began = time.monotonic()
-            for number, (key, value) in enumerate(rows.items()):
-                due = began + SPREAD_SECONDS * number / len(rows)
-                time.sleep(max(0.0, due - time.monotonic()))
-                self._back_end.socket.sendall(encode("set", {"key": key, "value": value}))
-            for _ in rows:
-                response = json.loads(self._back_end.response())
-            self._last_index = _index_of(response["result"]["version"])
-
-        return self._measure_writes(write)
+        return self._measure_writes(self._prepare_single_writes)
 
     def resume(self) -> _Case:
         """The pages resume on new connections, whose handshakes and logins are not measured."""
@@ -148,17 +176,25 @@ class _Scene:
 
     def with_own_keys(self) -> _Case:
         """Like :meth:`transactions`, while each page also watches a changing key of its own."""
-        pages = self._audience.pages
-        for page in pages:
+        for page in self._audience.pages:
             page.watch({"patterns": [f"own/{page.number}"]})
         self._run(self._audience.is_current)
-        transactions = self._new_transactions(ROW_KEYS)
-        for number, writes in enumerate(transactions):
-            owners = pages[number % OWN_KEY_ROUNDS :: OWN_KEY_ROUNDS]
-            writes[:0] = [{"key": f"own/{page.number}", "value": number} for page in owners]
-        return self._measure_writes(partial(self._commit, transactions))
+        return self._measure_writes(self._prepare_own_keys)
 
     # -- the back end --------------------------------------------------------------------------
+
+    def _prepare_transactions(self) -> _Write:
+        return partial(self._commit, self._new_transactions(ROW_KEYS))
+
+    def _prepare_single_writes(self) -> _Write:
+        return partial(self._set_one_by_one, self._new_rows(ROW_KEYS))
+
+    def _prepare_own_keys(self) -> _Write:
+        transactions = self._new_transactions(ROW_KEYS)
+        for number, writes in enumerate(transactions):
+            owners = self._audience.pages[number % OWN_KEY_ROUNDS :: OWN_KEY_ROUNDS]
+            writes[:0] = [{"key": f"own/{page.number}", "value": number} for page in owners]
+        return partial(self._commit, transactions)
 
     def _new_rows(self, keys: Sequence[str]) -> dict[str, str]:
         rows = {key: words(self._size, self._random) for key in keys}
@@ -174,6 +210,22 @@ class _Scene:
         for writes in transactions:
             result = self._back_end.result("transaction", operations=writes)
             self._last_index = _index_of(result["version"])
+
+    def _set_one_by_one(self, rows: dict[str, str]) -> None:
+        began = time.monotonic()
+        for number, (key, value) in enumerate(rows.items()):
+            due = began + SPREAD_SECONDS * number / len(rows)
+            time.sleep(max(0.0, due - time.monotonic()))
+            self._back_end.socket.sendall(encode("set", {"key": key, "value": value}))
+        for _ in rows:
+            response = json.loads(self._back_end.response())
+        self._last_index = _index_of(response["result"]["version"])
+
+    def _cpu_of(self, write: _Write) -> float:
+        until_idle(self._node)
+        cpu_before = processor_seconds(self._node)
+        write()
+        return processor_seconds(self._node) - cpu_before
 
     def _probe(self, has_ended: Event) -> float:
         """Send a request at intervals until an event is set, and return the longest wait."""
@@ -205,9 +257,10 @@ class _Scene:
                 audience.later(delay, partial(page.watch, params_of(page)))
             self._run(audience.is_current)
 
-        return self._measure(load)
+        return self._measure(load, unwatched_cpu=0.0)
 
-    def _measure_writes(self, write: Callable[[], None]) -> _Case:
+    def _measure_writes(self, prepare: Callable[[], _Write]) -> _Case:
+        write = prepare()
         outdated = list(self._audience.pages)
 
         def all_have_the_writes() -> bool:
@@ -222,13 +275,14 @@ class _Scene:
                 written.result()
             self._run(all_have_the_writes)
 
-        return self._measure(deliver)
+        return self._measure(deliver, self._unwatched_cpu[prepare])
 
-    def _measure(self, work: Callable[[], None]) -> _Case:
+    def _measure(self, work: Callable[[], None], unwatched_cpu: float) -> _Case:
         # The pongs of the previous case must not count.
         self._audience.run(1.0)
         until_idle(self._node)
         has_ended = Event()
+        bytes_before = self._audience.received_bytes
         cpu_before = processor_seconds(self._node)
         with ThreadPoolExecutor(1) as thread:
             wait = thread.submit(self._probe, has_ended)
@@ -241,4 +295,6 @@ class _Scene:
         cpu = processor_seconds(self._node) - cpu_before
         if any(view != self._rows for view in self._views):
             raise ServerError("the rows of a page differ from the written ones")
-        return _Case(cpu, wait.result())
+        sent_bytes = self._audience.received_bytes - bytes_before
+        floor = unwatched_cpu + _cost_of_sending(len(self._audience.pages), sent_bytes)
+        return _Case(cpu, floor, wait.result())
