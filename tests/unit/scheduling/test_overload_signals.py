@@ -19,7 +19,7 @@ from nuntwist.testing import MemoryNode
 
 DOCS = Path(__file__).parents[3] / "docs"
 PAGE = (DOCS / "explanations/fairness.md").read_text()
-ROWS = re.findall(r"^\| (.+) \| (.+) \| (.+) \| (`.+) \|$", PAGE.partition("\n## ")[0], re.M)
+ROWS = re.findall(r"^\| (.+) \| (.+) \| (.+) \| (`.+) \|$", PAGE, re.M)
 
 
 @pytest.mark.parametrize("is_overloaded", [False, True])
