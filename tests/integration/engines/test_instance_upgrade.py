@@ -1,6 +1,7 @@
-"""Busy instances of the previous release are replaced one by one, and nothing is lost.
+"""Busy instances of the previous release are replaced one by one, and nothing is lost. They can
+also go back to that release.
 
-They hold 100,000 keys, and serve jobs, over 200 clients of that release, and a signed-in page.
+They hold 100,000 keys, and serve jobs, over 200 clients of their release, and a signed-in page.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ from tests.support.browsers import browser
 from tests.support.browsers.domain import Mail, served
 from tests.support.lab.ledger import check_ledger
 from tests.support.lab.pages import ACTIVITIES, LabPage, write_application
-from tests.support.processes.harness import LIMIT, no_trace_of_trouble
+from tests.support.processes.harness import LIMIT, ROOT, no_trace_of_trouble
 from tests.support.processes.instances import Served, nun_db
 from tests.support.processes.ports import free_ports
 from tests.support.servers.load_balancer import load_balancer
 from tests.support.servers.postgresql import Postgres
 from tests.support.servers.s3 import BUCKET, KEY_ID, SECRET, WEED, Seaweed
-from tests.support.upgrades.release import CROWD
+from tests.support.upgrades.release import CROWD, rolling_changes
 from tests.support.upgrades.release import previous_release as previous_release  # a fixture
 from tests.support.upgrades.workload import FUNCTIONS, Workload
 
@@ -87,10 +88,15 @@ def running_crowd(release: Path, urls: list[str]) -> Iterator[Callable[[], None]
             crowd.kill()
 
 
-@pytest.mark.parametrize("primary_turn", [0, 2], ids=["primary first", "primary last"])
-def test_an_upgrade_of_busy_instances_loses_nothing_and_signs_nobody_out(
-    tmp_path: Path, previous_release: Path, primary_turn: int, monkeypatch: pytest.MonkeyPatch
+@rolling_changes
+def test_a_change_of_the_release_of_busy_instances_loses_nothing_and_signs_nobody_out(
+    tmp_path: Path,
+    previous_release: Path,
+    primary_turn: int,
+    is_downgrade: bool,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    before, after = (ROOT, previous_release) if is_downgrade else (previous_release, ROOT)
     https_port, app_port = free_ports(2)
     origin = f"https://localhost:{https_port}"
     app = write_application(tmp_path / "app")
@@ -102,38 +108,39 @@ def test_an_upgrade_of_busy_instances_loses_nothing_and_signs_nobody_out(
     with ExitStack() as stack:
         settings = start_services(stack, tmp_path) | {"ACCOUNTS_ORIGIN": origin}
 
-        def start(host: str, **variables: str) -> Served:
-            instance = Served(app, next(directories), host, app_port, **settings, **variables)
+        def start(host: str, release: Path) -> Served:
+            variables = settings | {"PYTHONPATH": str(release)}
+            instance = Served(app, next(directories), host, app_port, **variables)
             return stack.enter_context(instance)
 
-        old_instances = [start(host, PYTHONPATH=str(previous_release)) for host in HOSTS]
+        old_instances = [start(host, before) for host in HOSTS]
         urls = [instance.ready().url for instance in old_instances]
         (primary,) = filter(Served.is_primary, old_instances)
-        assert str(previous_release) in primary.accounts_server().environ()["PYTHONPATH"]
+        assert str(before) in primary.accounts_server().environ()["PYTHONPATH"]
         fill(primary)
         stack.enter_context(load_balancer(tmp_path, https_port, lambda: HOSTS, app_port))
         page = LabPage(stack.enter_context(browser.chromium()), origin)
         page.sign_in("ann@example.com")
         page.start()
-        workload = Workload(stack, previous_release, urls, primary.admin)
+        workload = Workload(stack, before, urls, primary.admin)
 
         old_instances.remove(primary)
         status, output = nun_db("apply", app, NUN_URL=old_instances[0].url, **settings)
         assert status == 0, output
         old_instances.insert(primary_turn, primary)
         new_instances = []
-        with running_crowd(previous_release, urls) as wait_for_crowd:
+        with running_crowd(before, urls) as wait_for_crowd:
             for instance in old_instances:
                 stopped_at = time.time()
                 instance.stop()
-                new_instances.append(start(instance.host).ready())
+                new_instances.append(start(instance.host, after).ready())
                 workload.wait_for_writes()
                 wait_for_crowd()
                 for activity in ACTIVITIES:
                     page.seconds_until_resumed(activity, stopped_at)
 
         acknowledged = page.stop()
-        workload.finish()
+        workload.finish(after)
         for instance in new_instances:
             with connect(instance.url, "app", token="tok", timeout=LIMIT) as db:
                 check_ledger(acknowledged, db.query("ledger/*"))

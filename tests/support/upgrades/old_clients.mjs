@@ -1,4 +1,4 @@
-// The JavaScript clients of workload.py. The arguments are the folder of the previous release
+// The JavaScript clients of workload.py. The arguments are the folder of their release
 // and the URLs of the nodes. old_clients.py describes the input and the output.
 import assert from "node:assert/strict";
 import { createInterface } from "node:readline";

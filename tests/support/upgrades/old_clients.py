@@ -1,4 +1,4 @@
-"""The Python clients of workload.py, which runs this program with the previous release.
+"""The Python clients of workload.py, which runs this program with the nodes' first release.
 
 The arguments are the URLs of the nodes. Each node gets a client that knows only its URL, and one
 more client knows all URLs. The program responds to each line of its input with a line of JSON:

@@ -14,6 +14,13 @@ PREVIOUS_RELEASE = "13dffdc7c424998c3052e881b294531b88c18720"
 CROWD = "tests/integration/javascript/crowd.mjs"
 """A program that runs 200 JavaScript clients of the release in whose folder it is."""
 
+rolling_changes = pytest.mark.parametrize(
+    ("primary_turn", "is_downgrade"),
+    [(0, False), (2, False), (1, True)],
+    ids=["primary first", "primary last", "downgrade"],
+)
+"""The cases of a change of the release on three nodes; ``primary_turn`` counts from 0."""
+
 
 @pytest.fixture(scope="module")
 def previous_release(tmp_path_factory: pytest.TempPathFactory) -> Path:

@@ -1,4 +1,4 @@
-"""Writes, calls, watches and jobs that go on during an upgrade, and the check of their results."""
+"""Writes, calls, watches and jobs that go on while nodes change their release, and their check."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from subprocess import PIPE
 from typing import Any
 
 from nuntwist.client import Admin, connect
-from tests.support.processes.harness import LIMIT, ROOT, wait_until
+from tests.support.processes.harness import LIMIT, wait_until
 from tests.support.processes.launcher import clean_environment
 
 HERE = Path(__file__).parent
@@ -57,8 +57,9 @@ async def tick(db):
 
 
 class Workload:
-    """Starts jobs and clients of the previous release in the database ``app``, with token ``tok``.
+    """Starts jobs and clients in the database ``app``, with the token ``tok``.
 
+    :param release: the folder with the code of the clients, which the nodes run too at first.
     :param stack: ends the clients when it is closed.
     :param urls: those of three nodes, which must stay the same during the upgrade.
     """
@@ -77,9 +78,12 @@ class Workload:
         """Wait until each client has made further writes."""
         self._ask("write")
 
-    def finish(self) -> None:
-        """Stop after the upgrade, and assert that no write, call or job was lost or repeated."""
-        self._wait_until_jobs_run_with(ROOT)
+    def finish(self, release: Path) -> None:
+        """Stop, and assert that no write, call or job was lost or repeated.
+
+        :param release: the folder with the code that the nodes run now.
+        """
+        self._wait_until_jobs_run_with(release)
         python_orders, javascript_orders = self._ask("stop")
         orders = python_orders | javascript_orders
         self._finish_jobs()
