@@ -8,7 +8,7 @@ import pytest
 
 from nuntwist.net.http.nuntwist_js import module_response
 from tests.support.browsers.webdriver import Browser, Tab
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
@@ -119,9 +119,8 @@ return errors.map((error) => error.kind ?? error.name);
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
     with Process(tmp_path_factory.mktemp("uploads")) as node:
-        create_with_rules(
-            node, "app", CLIPS + 'auth.anonymous = "99/hour"\n' + blocks(GUIDE, "toml")[0]
-        )
+        photos = block(GUIDE, "toml", "Allow files in the rules")
+        create_with_rules(node, "app", CLIPS + 'auth.anonymous = "99/hour"\n' + photos)
         yield node
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from nuntwist.client import Admin
 from tests.support.browsers.webdriver import Browser, Tab, in_one_browser
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block
 from tests.support.npm import add_nuntwist, link_packages, run
 from tests.support.processes.command_line import nun_db, url
 from tests.support.processes.fault_proxy import FaultProxy
@@ -18,6 +18,7 @@ from tests.support.processes.replica_set import Nodes
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = ROOT / "docs/guide/shared-text.md"
+RULES = block(GUIDE, "toml", "Write the rules")
 PAGE = """
 <link rel="icon" href="data:,">
 <script type="module">
@@ -37,7 +38,8 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     link_packages(project)
     add_nuntwist(project)
     addresses = "location.search.slice(1).split(',')"
-    source = blocks(GUIDE, "ts")[0].replace('"app"', f'"notes", url: {addresses}')
+    example = block(GUIDE, "ts", "Connect a document")
+    source = example.replace('"app"', f'"notes", url: {addresses}')
     (project / "note.ts").write_text(source)
     (project / "index.html").write_text(PAGE)
     run(project, "node_modules/.bin/vite", "build", "--assetsDir=.")
@@ -68,7 +70,7 @@ def test_updates_lost_in_a_restore_are_reported_and_resent_only_on_request(
 ) -> None:
     archive = str(tmp_path / "backup.nun")
     with Process(tmp_path) as node, closing(FaultProxy(node.address("HTTP")[1])) as network:
-        create_with_rules(node, "notes", blocks(GUIDE, "toml")[0])
+        create_with_rules(node, "notes", RULES)
         ann = any_browser.open(f"{any_browser.serve(files)}/index.html?{url(node)}")
         ben = any_browser.open(f"{any_browser.serve(files)}/index.html?{network.url}")
         expect_synced(ann, "")
@@ -110,7 +112,7 @@ def test_a_failover_during_typing_loses_no_text(
 ) -> None:
     with Nodes(tmp_path) as nodes:
         primary = nodes.form()
-        create_with_rules(nodes.processes[primary], "notes", blocks(GUIDE, "toml")[0])
+        create_with_rules(nodes.processes[primary], "notes", RULES)
         nodes.wait_until_equal()
         addresses = ",".join(url(node) for node in nodes.processes)
         ben = any_browser.open(f"{any_browser.serve(files)}/index.html?{addresses}")
@@ -131,7 +133,7 @@ def test_the_last_keystrokes_survive_pagehide(
     any_browser: Browser, files: dict[str, str], tmp_path: Path, state: str
 ) -> None:
     with Process(tmp_path) as node, closing(FaultProxy(node.address("HTTP")[1])) as network:
-        create_with_rules(node, "notes", blocks(GUIDE, "toml")[0])
+        create_with_rules(node, "notes", RULES)
         tab = any_browser.open(f"{any_browser.serve(files)}/index.html?{network.url}")
         expect_synced(tab, "")
         if state == "refuses":
@@ -151,7 +153,7 @@ def test_stored_edits_that_build_on_lost_updates_are_reported_without_a_cache(
     assert uncached != files
     archive = str(tmp_path / "backup.nun")
     with Process(tmp_path) as node, closing(FaultProxy(node.address("HTTP")[1])) as network:
-        create_with_rules(node, "notes", blocks(GUIDE, "toml")[0])
+        create_with_rules(node, "notes", RULES)
         ann = any_browser.open(f"{any_browser.serve(uncached)}/index.html?{network.url}")
         expect_synced(ann, "")
         administer(node, "backup", "-d", "notes", archive)
@@ -173,16 +175,15 @@ def test_stored_edits_that_build_on_lost_updates_are_reported_without_a_cache(
 def test_a_provider_waits_while_the_rules_have_no_anonymous_users(
     any_browser: Browser, files: dict[str, str], tmp_path: Path
 ) -> None:
-    rules = blocks(GUIDE, "toml")[0]
     with Process(tmp_path) as node:
-        create_with_rules(node, "notes", rules)
+        create_with_rules(node, "notes", RULES)
         admin = Admin(url(node), USER, PASSWORD)
         ann = any_browser.open(f"{any_browser.serve(files)}/index.html?{url(node)}")
         expect_synced(ann, "")
         admin.set_rules("notes", '[keys."other"]\nread = "anyone"')
         ann.wait_for("errors.includes('unauthorized') && !provider.synced")
         append(ann, "one")
-        admin.set_rules("notes", rules)
+        admin.set_rules("notes", RULES)
         expect_synced(ann, "one")
         ben = any_browser.open(f"{any_browser.serve(files)}/index.html?{url(node)}")
         expect_synced(ben, "one")

@@ -18,7 +18,7 @@ from nuntwist import client
 from nuntwist.cli.app.dev import _DevServer
 from nuntwist.cli.app.processes import PageServer
 from nuntwist.client.testing import TemporaryNode
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.npm import link_packages
 from tests.support.processes.command_line import fetch, is_refused, nun_db, url
 from tests.support.processes.dev import Dev
@@ -84,7 +84,7 @@ def folder(tmp_path: Path) -> Path:
 def test_init_and_dev_run_an_application_as_the_readme_shows(
     tmp_path: Path, free_port: int
 ) -> None:
-    (commands,) = (block for block in blocks(ROOT / "README.md", "sh") if "nun-db init" in block)
+    commands = block(ROOT / "README.md", "sh", "Build an application")
     init, dev = commands.splitlines()
     address = f"http://127.0.0.1:{free_port}"
     (tmp_path / ".venv").symlink_to(sys.prefix)
@@ -111,7 +111,9 @@ def test_apply_explains_a_host_that_is_not_a_url(folder: Path) -> None:
 
 
 def test_the_tests_of_the_template_and_the_guide_pass(folder: Path) -> None:
-    example, functions, of_jobs, _ = blocks(GUIDE, "python")
+    example = block(GUIDE, "python", "Test a rule")
+    functions = block(GUIDE, "python", "Replace external services")
+    of_jobs = block(GUIDE, "python", "Test a job")
     (folder / "test_guide.py").write_text(example)
     (folder / "mail").mkdir()
     (folder / "mail/rules.toml").touch()
@@ -288,10 +290,11 @@ def test_the_template_with_accounts_passes_its_tests_and_has_the_code_of_the_gui
 ) -> None:
     assert nun_db("init", str(tmp_path), "--accounts").returncode == 0
     guide = ROOT / "docs/guide/accounts.md"
-    *_, functions, test = blocks(guide, "python")
+    functions = block(guide, "python", "Invitations by e-mail address")
+    test = block(guide, "python", "Test")
     assert functions in (tmp_path / "functions.py").read_text()
     assert test in (tmp_path / "test_app.py").read_text()
-    for table in blocks(guide, "toml")[-1].split("\n\n"):
+    for table in block(guide, "toml", "Invitations by e-mail address").split("\n\n"):
         assert table in (tmp_path / "rules.toml").read_text()
     for script in blocks(guide, "js"):
         # The template has no profiles, but calls another function in the same way.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event
@@ -10,11 +9,11 @@ from threading import Event
 import pytest
 
 from nuntwist import client
-from tests.support.documents import ROOT
+from tests.support.documents import ROOT, block
 from tests.support.processes.command_line import CREDENTIALS, Ended, is_refused, nun_db, url
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
 
-GUIDE = (ROOT / "docs/guide/migrations.md").read_text()
+GUIDE = ROOT / "docs/guide/migrations.md"
 TASKS = 450
 JOBS = """
 from nuntwist.app import App
@@ -80,9 +79,11 @@ def test_apply_check_finds_jobs_that_a_release_cannot_run_and_changes_nothing(
 
 
 def test_the_migration_recipe_keeps_concurrent_writes_and_timestamps(tmp_path: Path) -> None:
-    old, wide, narrow = re.findall(r"```toml\n(.*?)```", GUIDE, re.DOTALL)
-    (functions,) = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
-    (start,) = re.findall(r"^nun-db (call .*)", GUIDE, re.MULTILINE)
+    old = block(GUIDE, "toml", "The starting point")
+    wide = block(GUIDE, "toml", "Widen the schema")
+    narrow = block(GUIDE, "toml", "Narrow the schema")
+    functions = block(GUIDE, "python", "Widen the schema")
+    start = block(GUIDE, "sh", "Migrate the values").removeprefix("nun-db ").strip()
     v1 = release(tmp_path / "v1", old)
     v2 = release(tmp_path / "v2", wide, functions)
     v3 = release(tmp_path / "v3", narrow, functions)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import os
-import re
 import shlex
 import signal
 import socket
@@ -18,6 +17,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support.documents import blocks
 from tests.support.inputs.certificates import Authority
 from tests.support.inputs.jwts import encode_jwt
 from tests.support.processes.command_line import CREDENTIALS, NUN_DB, is_refused, nun_db, url
@@ -307,8 +307,9 @@ def test_start_with_invalid_options_prints_one_sentence(words: tuple[str, ...], 
 def test_the_documented_scripts_for_users_and_permissions_work(
     start: Start, tmp_path: Path
 ) -> None:
-    page = (ROOT / "docs/reference/classic.md").read_text().partition("## Users and perm")[2]
-    scripts = re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+    reference = ROOT / "docs/reference/classic.md"
+    scripts = blocks(reference, "sh", "Permissions for the token of the database")
+    scripts += blocks(reference, "sh", "Signed tokens")
     node = start()
     node.create("board")
     own = f'nun-db() {{ {shlex.join(NUN_DB)} -h {url(node)} "$@"; }}\n'

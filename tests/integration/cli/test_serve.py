@@ -23,7 +23,7 @@ import pytest
 
 from nuntwist.client import Admin, connect
 from tests.support.browsers.domain import Mail, served
-from tests.support.documents import ROOT
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes import instances
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.namespaces import private_network
@@ -367,8 +367,9 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
     (folder / ".env").write_text("SECRET=1\n")
     (folder / "functions.py").chmod(0o600)
     run(*podman, "build", "--layers=false", f"--volume={wheels}:/mnt:ro", "--tag=notes", folder)
-    guide = (ROOT / "docs/operations/backups.md").read_text()
-    backup, _, _, restore, *_ = re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)
+    guide = ROOT / "docs/operations/backups.md"
+    backup = block(guide, "sh", "Make a backup")
+    _copy_back, restore = blocks(guide, "sh", "Restore the application")
     volume = tmp_path / "volume"
     (volume / "lost+found").mkdir(mode=0o700, parents=True)
     log = tmp_path / "log"

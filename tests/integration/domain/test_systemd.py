@@ -16,11 +16,18 @@ import pytest
 
 from nuntwist.cli import main
 from nuntwist.client.env_file import env_file_variables
-from tests.support.documents import ROOT
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.harness import wait_until
 from tests.support.servers.debian import Machine, require_containers, wheelhouse
 from tests.support.servers.s3 import WEED
 
+GUIDE = ROOT / "docs/operations/domain.md"
+BACKUPS = ROOT / "docs/operations/backups.md"
+RUNBOOKS = ROOT / "docs/operations/runbooks.md"
+COPY_APPLICATION, _COPY_WHEEL = blocks(GUIDE, "sh", "Copy the application to the server")
+RESTORE_UNDER_NEW_PREFIX, START_FROM_BUCKET = blocks(
+    BACKUPS, "sh", "Restore a server that has snapshots in S3"
+)
 ORIGIN = "https://app.example.com"
 CURL = (
     "curl --silent --fail-with-body --insecure --resolve app.example.com:443:127.0.0.1"
@@ -85,15 +92,17 @@ userdel nuntwist
 """
 
 
-def documented(word: str, page: str = "domain.md") -> str:
-    """Return the first shell block of a page that has a word, adapted to the machines."""
-    text = (ROOT / "docs/operations" / page).read_text()
-    blocks = re.findall(r"^```sh\n(.*?)^```", text, re.M | re.S)
-    block = next(block for block in blocks if word in block)
+def documented(heading: str, page: Path = GUIDE) -> str:
+    """Return the only shell block of a section, adapted to the machines."""
+    return adapted(block(page, "sh", heading))
+
+
+def adapted(script: str) -> str:
+    """Adapt documented commands to the machines."""
     (wheel,) = wheelhouse().glob("nuntwist-*.whl")
-    block = re.sub(r"/root/nuntwist-\S+\.whl", f"/wheels/{wheel.name}", block)
-    block = block.replace("nun-db domain", "nun-db domain --tls-internal")
-    return re.sub(r"root@[\w.]+:", "", block)
+    script = re.sub(r"/root/nuntwist-\S+\.whl", f"/wheels/{wheel.name}", script)
+    script = script.replace("nun-db domain", "nun-db domain --tls-internal")
+    return re.sub(r"root@[\w.]+:", "", script)
 
 
 def write_sources(folder: Path) -> None:
@@ -118,7 +127,7 @@ def write_sources(folder: Path) -> None:
 
 def copy_release(machine: Machine, name: str, change: str = "true") -> None:
     machine.run(f"rm -rf my-app; cp -a /sources/my-app .; cd my-app; {change}")
-    machine.run(documented("my-app/").replace("/v1/", f"/{name}/"))
+    machine.run(adapted(COPY_APPLICATION).replace("/v1/", f"/{name}/"))
 
 
 def wait_for(machine: Machine, condition: str) -> None:
@@ -131,15 +140,15 @@ def describe(machine: Machine) -> Any:
 
 def install(machine: Machine) -> str:
     """Serve the first release, and return the token of its database."""
-    machine.run(documented("apt install"))
+    machine.run(documented("Install Caddy and nuntwist"))
     copy_release(machine, "v1")
-    machine.run(documented("nun-db domain"))
+    machine.run(documented("Install the configuration"))
     machine.run("test -s /etc/caddy/Caddyfile.~1~; cat my-app/.env >> /etc/nuntwist/nuntwist.env")
     machine.run("echo ACCOUNTS_MAIL=mistyped >> /etc/nuntwist/accounts.env")
     assert "ACCOUNTS_MAIL must be" in machine.run("activate-release v1", status=1)
     machine.run("test ! -e /srv/app/current; systemctl stop accounts")
     machine.run("sed -i s/mistyped/print/ /etc/nuntwist/accounts.env")
-    output = machine.run(documented("activate-release v1"))
+    output = machine.run(documented("Start the application"))
     return re.findall(r"for back ends: (\w+)", output)[0]
 
 
@@ -216,7 +225,7 @@ def back_up(machine: Machine) -> None:
             touch -d '16 days ago' $file
             mv $file ${file/backups?2/backups/1}
         done""")
-    machine.run(documented("settings-backups", "backups.md"))
+    machine.run(documented("Copy the backups to another machine", BACKUPS))
     assert machine.run("find backups -mtime +14") == ""
     secrets = "/var/lib/settings-backups/* /etc/nuntwist/*"
     assert machine.run(f"stat -c '%U %a' {secrets} | uniq") == "root 600"
@@ -229,7 +238,7 @@ def repair(machine: Machine) -> None:
         systemctl stop nuntwist
         sed -i 's/buy milk/buy silk/' /var/lib/nuntwist/*.part""")
     machine.run("systemctl start nuntwist", status=1)
-    runbook = documented("--set-aside", "runbooks.md").replace("shop", "app")
+    runbook = documented("Start without one database", RUNBOOKS).replace("shop", "app")
     machine.run(runbook.replace("2026-12-27T10:41:00Z", "$(date -Iseconds -d +1sec)"))
     assert machine.run("find /var/lib/nuntwist ! -user nuntwist") == ""
 
@@ -271,7 +280,7 @@ def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machin
     binds |= {"/opt/nuntwist": first.written("/opt/nuntwist"), "/saved": first.written("/root")}
     with Machine(tmp_path / "second", binds) as second:
         second.run("cp -r /saved/backups /saved/cookies .")
-        second.run(documented("restore-server", "backups.md"))
+        second.run(documented("Restore on a new server", BACKUPS))
         check_site(second, token)
         assert describe(second) == {"version": 1, "variables": variables}
         assert second.run(enabled_units) == units
@@ -298,8 +307,8 @@ def test_a_lost_server_returns_with_the_snapshots_of_its_last_day(tmp_path: Path
         "/etc/pip.conf": sources / "pip.conf",
         "/usr/local/bin/weed": Path(str(WEED)).resolve(),
     }
-    restore = documented("restore-server", "backups.md").strip()
-    restore_under_new_prefix = documented("--set", "backups.md").strip()
+    restore = documented("Restore on a new server", BACKUPS).strip()
+    restore_under_new_prefix = adapted(RESTORE_UNDER_NEW_PREFIX).strip()
     read_manifest = s3_request("GET", "data/nundb/one/manifest") + " | sha256sum"
     snapshot = "nun-db --strict exec 'snapshot false $admin'"
     with Machine(tmp_path / "machine", binds) as machine:
@@ -310,7 +319,7 @@ def test_a_lost_server_returns_with_the_snapshots_of_its_last_day(tmp_path: Path
         machine.run(f"echo '{S3_SETTINGS}' >> /etc/nuntwist/nuntwist.env")
         machine.run("/opt/nuntwist/bin/pip install --quiet boto3; systemctl restart nuntwist")
         sign_in_and_write(machine)
-        machine.run(documented("settings-backups", "backups.md"))
+        machine.run(documented("Copy the backups to another machine", BACKUPS))
         machine.run(f"nun-db set -d app latest 1; {snapshot}; {LOSE_SERVER}")
         manifest = machine.run(read_manifest)
 
@@ -324,14 +333,14 @@ def test_a_lost_server_returns_with_the_snapshots_of_its_last_day(tmp_path: Path
         assert machine.run("stat -c '%U %a' /etc/nuntwist/nuntwist.env") == "root 600"
         assert machine.run(read_manifest) == manifest
 
-        machine.run(documented("nuntwist-from-backup", "backups.md"))
+        machine.run(adapted(START_FROM_BUCKET))
         assert machine.run("nun-db get -d app latest") == "1"
         check_site(machine, token)
         machine.run(f"{snapshot}; nun-db status")
 
         # Now the bucket is older than the backup, and then it is damaged.
         machine.run("nun-db set -d app latest 2; sleep 1")
-        machine.run(documented("settings-backups", "backups.md"))
+        machine.run(documented("Copy the backups to another machine", BACKUPS))
         machine.run(LOSE_SERVER)
         assert "is newer: restore it under a new" in machine.run(restore, status=1)
         machine.run(s3_request("PUT", "data/nundb/one/manifest", "--data damaged"))

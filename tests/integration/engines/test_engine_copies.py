@@ -25,7 +25,7 @@ from tests.support.servers import nats
 from tests.support.servers.postgresql import Postgres, program, url_of
 from tests.support.servers.s3 import BUCKET, KEY_ID, SECRET, WEED, Seaweed, objects_under
 
-GUIDE = blocks(ROOT / "docs/operations/staging.md", "sh")
+GUIDE = ROOT / "docs/operations/staging.md"
 ADVICE = "backup-app on the original, and restore-app under a new NUN_SET_NAME"
 UNREADY = "this node's engine lacks commits of the primary"
 
@@ -128,7 +128,7 @@ def change_and_purge(copy: Served) -> Served:
 
 def restore_as_documented(original: Original, **changes: str) -> tuple[int, str]:
     """Run the guide's command with some settings changed."""
-    (restore,) = (block for block in GUIDE if "restore-app" in block)
+    _back_up, restore = blocks(GUIDE, "sh", "Copy an application")
     *command, folder = shlex.split(restore)[1:]
     return nun_db(*command, original.directory / folder, **original.settings | changes)
 

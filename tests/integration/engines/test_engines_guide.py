@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import http.client
 import os
-import re
 import shlex
 import shutil
 import socket
@@ -17,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.client import connect
+from tests.support.documents import block, blocks
 from tests.support.processes.command_line import NUN_DB, url
 from tests.support.processes.harness import (
     LIMIT,
@@ -34,8 +34,9 @@ from tests.support.servers.postgresql import PASSWORD as ENGINE_PASSWORD
 from tests.support.servers.postgresql import Postgres
 
 NGINX = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
-GUIDE = (ROOT / "docs/operations/engines.md").read_text().partition("\n## Moving data\n")[2]
-START, COPY, MOVE_ONE = re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL)[:3]
+GUIDE = ROOT / "docs/operations/engines.md"
+START, COPY = blocks(GUIDE, "sh", "Moving data")
+MOVE_ONE = block(GUIDE, "sh", "Sharding across replica sets")
 
 
 @pytest.fixture(scope="module")

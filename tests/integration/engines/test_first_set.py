@@ -14,6 +14,8 @@ from tests.support.processes.harness import clean_environment, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.servers import nats
 
+GUIDE = ROOT / "docs/operations/engines.md"
+HEADINGS = ("Start NATS", "Start the nodes", "Write and watch", "Kill the primary")
 PORT = re.compile(r"\b4\d{3}\b")
 AWAITED = (
     r"Server is ready",
@@ -26,7 +28,7 @@ AWAITED = (
 
 
 def test_the_replica_set_of_the_guide_survives_the_loss_of_its_primary(tmp_path: Path) -> None:
-    steps = blocks(ROOT / "docs/operations/engines.md", "sh")[: len(AWAITED)]
+    steps = [step for heading in HEADINGS for step in blocks(GUIDE, "sh", heading)]
     # Replace the guide's ports by free ports in the same order, because the output of `status` is
     # sorted by address.
     written = sorted(set(PORT.findall("".join(steps))))

@@ -14,11 +14,13 @@ import pytest
 
 from nuntwist.client import connect
 from tests.support.browsers.domain import Mail, served
+from tests.support.documents import block
 from tests.support.processes.harness import LIMIT, ROOT, wait_until
 from tests.support.processes.instances import Served, nun_db
 from tests.support.processes.visitor import ORIGIN, Visitor
 from tests.support.servers.postgresql import Postgres, program, url_of
 
+RUNBOOKS = ROOT / "docs/operations/engine-runbooks.md"
 OTHER_HOST = "127.0.0.2"
 SESSIONS = "SELECT pid FROM pg_stat_activity WHERE usename = 'nuntwist'"
 RESOLVER = """
@@ -31,12 +33,6 @@ def getaddrinfo(host, *arguments, resolve=socket.getaddrinfo, **options):
 
 socket.getaddrinfo = getaddrinfo
 """
-
-
-def runbook(heading: str) -> str:
-    """Return the first block of code after a heading."""
-    text = (ROOT / "docs/operations/engine-runbooks.md").read_text()
-    return str(re.findall(rf"(?s)# {heading}\n.*?```\w+\n(.*?)```", text)[0])
 
 
 class Application:
@@ -120,7 +116,8 @@ def app(tmp_path: Path) -> Iterator[Application]:
 def test_the_runbook_moves_an_application(app: Application) -> None:
     app.instance.stop()
     new = app.other_server()
-    assert app.shell(runbook("Move or upgrade PostgreSQL"), new) == ""
+    copy = block(RUNBOOKS, "sh", "Move or upgrade PostgreSQL")
+    assert app.shell(copy, new) == ""
     app.postgres.crash()
     app.point_name_to(new)
     app.instance = app.serve("second").ready()
@@ -139,7 +136,7 @@ def test_a_dump_that_was_restored_under_a_running_instance_is_repaired(app: Appl
     assert (status, "#if-a-log-has-entries-above-its-head" in output) == (1, True), output
     assert app.serve("second").wait_for("entries above its head").process.wait(LIMIT) == 1
 
-    repair = runbook("If a log has entries above its head")
+    repair = block(RUNBOOKS, "sql", "If a log has entries above its head")
     assert app.shell(f'psql --command="{repair}" "$NEW_URL"', new) == "INSERT 0 1\n"
     wait_until(lambda: re.search("node lacks them|only heartbeats", app.instance.log), "the repair")
     assert nun_db("accept-loss", **app.settings)[0] == 0

@@ -16,7 +16,7 @@ from nuntwist.client.testing import TemporaryDatabase, TemporaryNode
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 
 GUIDE = ROOT / "docs/guide/convex.md"
 RULES = "\n".join(blocks(GUIDE, "toml"))
@@ -42,11 +42,13 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TemporaryNode]:
     folder = tmp_path_factory.mktemp("blog")
     (folder / "public").mkdir()
     (folder / "rules.toml").write_text(RULES)
-    functions, add_post, _ = blocks(GUIDE, "python")
+    functions = block(GUIDE, "python", "Translate the functions")
+    add_post = block(GUIDE, "python", "Show an object before it is stored")
     add_post = add_post.partition("app = App()")[2]
     (folder / "functions.py").write_text(functions + add_post + EVALUATE)
-    (folder / "public/index.html").write_text(blocks(GUIDE, "html")[0])
-    (folder / "public/app.js").write_text(blocks(GUIDE, "js")[0])
+    html = block(GUIDE, "html", "Translate the calls in the page")
+    (folder / "public/index.html").write_text(html)
+    (folder / "public/app.js").write_text(block(GUIDE, "js", "Translate the calls in the page"))
     node = TemporaryNode(tmp_path_factory.mktemp("node"), folder)
     yield node
     node.stop()
@@ -77,7 +79,8 @@ def test_the_page_shows_the_error_of_its_query(browser: Any, db: TemporaryDataba
 
 
 def test_a_draft_is_shown_at_once_and_never_twice(browser: Any, db: TemporaryDatabase) -> None:
-    first, with_drafts = blocks(GUIDE, "js")
+    first = block(GUIDE, "js", "Translate the calls in the page")
+    with_drafts = block(GUIDE, "js", "Show an object before it is stored")
     script = "\n".join([*first.splitlines()[:-1], with_drafts, ADD_MORE_POSTS])
     with browser.new_context() as context:
         context.route(
@@ -149,7 +152,7 @@ def test_the_table_of_reads_and_writes(db: TemporaryDatabase) -> None:
 
 def test_moved_posts_keep_their_id_author_and_time(db: TemporaryDatabase, tmp_path: Path) -> None:
     names: dict[str, Any] = {}
-    exec(blocks(GUIDE, "python")[2], names)
+    exec(block(GUIDE, "python", "Move the data"), names)
     export = tmp_path / "documents.jsonl"
     export.write_text('{"_id": "j57", "_creationTime": 1700.5, "author": "k97", "title": "Tea"}\n')
     ann = db.visitor("ann")

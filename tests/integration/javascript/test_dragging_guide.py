@@ -16,7 +16,7 @@ from nuntwist.client.testing import TemporaryDatabase, TemporaryNode
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks, blocks_in
 from tests.support.processes.command_line import nun_db
 from tests.support.processes.harness import wait_until
 
@@ -65,7 +65,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TemporaryNode]:
     folder = tmp_path_factory.mktemp("guide") / "canvas"
     assert nun_db("init", str(folder)).returncode == 0
     (folder / "rules.toml").write_text(RULES)
-    (folder / "public/index.html").write_text(blocks(GUIDE, "html")[0])
+    (folder / "public/index.html").write_text(block(GUIDE, "html", "Create the application"))
     (folder / "public/app.js").write_text("\n".join(blocks(GUIDE, "js")))
     node = TemporaryNode(tmp_path_factory.mktemp("node"), folder)
     yield node
@@ -97,7 +97,7 @@ def expect_position(page: Page, key: str, x: int, y: int) -> None:
 
 
 def test_two_users_draw_drag_and_see_each_other(browser: Any, db: TemporaryDatabase) -> None:
-    for command in blocks(GUIDE, "sh")[1].splitlines():
+    for command in block(GUIDE, "sh", "Keep the outline apart from the position").splitlines():
         *_, key, value = shlex.split(command)
         db.set(key, json.loads(value))
     warnings: list[str] = []
@@ -137,8 +137,8 @@ def test_two_users_draw_drag_and_see_each_other(browser: Any, db: TemporaryDatab
 @pytest.mark.parametrize("step", range(2, 9))
 def test_the_canvas_works_after_each_step(browser: Any, db: TemporaryDatabase, step: int) -> None:
     text = GUIDE.read_text().partition(f"\n## {step + 1}. ")[0]
-    script = "\n".join(re.findall(r"```js\n(.*?)```", text, re.DOTALL))
-    db.set_rules("\n".join(re.findall(r"```toml\n(.*?)```", text, re.DOTALL)))
+    script = "\n".join(blocks_in(text, "js"))
+    db.set_rules("\n".join(blocks_in(text, "toml")))
     (key,) = add_squares(db, 1)
     errors: list[str] = []
     with browser.new_context() as context:

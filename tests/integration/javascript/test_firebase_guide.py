@@ -21,7 +21,7 @@ from nuntwist.client import connect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.memory_nodes.providers import jwk, token
 from tests.support.processes.harness import PASSWORD, USER, Process, clean_environment
 from tests.support.processes.wire import create_with_rules
@@ -57,9 +57,9 @@ def test_the_calls_print_what_their_comments_say(
         console.log = (value) => {{ printed.push(value); console.info(JSON.stringify(value)); }};
         const auth = {{ currentUser: {{ uid: "Xy9", getIdToken: async () => "{id_token}" }} }};"""
     expected = []
-    for block in blocks(GUIDE, "js"):
-        expected += [json.loads(text) for text in re.findall(r"// → (.*)", block)]
-        script += f"{block} while (printed.length < {len(expected)}) "
+    for example in blocks(GUIDE, "js"):
+        expected += [json.loads(text) for text in re.findall(r"// → (.*)", example)]
+        script += f"{example} while (printed.length < {len(expected)}) "
         script += "await new Promise(requestAnimationFrame);\n"
     script += "window.db = db; document.title = 'done';"
     with browser.new_context() as context:
@@ -91,8 +91,8 @@ def test_users_keep_their_data_through_the_import(node: Process, tmp_path: Path)
     }
     (tmp_path / "export.json").write_text(json.dumps(export))
     create_with_rules(node, "app", (tmp_path / "rules.toml").read_text())
-    program = blocks(GUIDE, "python")[-1]
-    (commands,) = blocks(GUIDE, "sh")
+    program = block(GUIDE, "python", "Import the data")
+    commands = block(GUIDE, "sh", "Import the data")
     (tmp_path / "rename.py").write_text(program)
     url = f"http://127.0.0.1:{node.address('HTTP')[1]}"
     commands = commands.replace("python3", sys.executable)

@@ -22,7 +22,7 @@ from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.domain import Mail, served
 from tests.support.browsers.notes import Codes, guest_page, printed_codes, sign_in, submit
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.npm import add_nuntwist, install, run
 from tests.support.processes.command_line import nun_db
 from tests.support.processes.dev import PROGRAMS, Dev
@@ -49,10 +49,10 @@ def project(tmp_path: Path) -> Path:
     assert nun_db("init", str(tmp_path / "backend"), "--accounts").returncode == 0
     with (tmp_path / "backend/functions.py").open("a") as functions:
         functions.writelines(blocks(GUIDE, "python"))
-    for block in blocks(GUIDE, "jsx?"):
-        name = block.splitlines()[0].removeprefix("// ")
+    for code in blocks(GUIDE, "jsx?"):
+        name = code.splitlines()[0].removeprefix("// ")
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(block + RECORD_STATES if name == "app/db.js" else block)
+        (tmp_path / name).write_text(code + RECORD_STATES if name == "app/db.js" else code)
     return tmp_path
 
 
@@ -82,7 +82,7 @@ def next_variables(node_port: int) -> dict[str, str]:
 
 
 def save_token(project: Path, mode: str, variables: dict[str, str]) -> None:
-    (command,) = [block for block in blocks(GUIDE, "sh") if f".env.{mode}.local" in block]
+    (command,) = [script for script in blocks(GUIDE, "sh") if f".env.{mode}.local" in script]
     run(project, "sh", "-c", command, PATH=f"{PROGRAMS}:{os.environ['PATH']}", **variables)
 
 
@@ -127,7 +127,7 @@ def test_production(browser: Any, project: Path) -> None:
     node_port, port = free_ports(2)
     # Chromium resolves this name and treats it as secure, but to the servers it is any domain.
     origin = f"http://notes.localhost:{port}"
-    (settings,) = blocks(GUIDE, "ini")
+    settings = block(GUIDE, "ini", "Run it in production")
     variables = dict(re.findall(r"(\w+)=(.*)", settings)) | {"ACCOUNTS_ORIGIN": origin}
     variables["NUN_PWD"] = "a-long-password"
     serve = f"{PROGRAMS}/nun-db serve backend --bind 127.0.0.1"

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.cli.app.pack import PACKAGE_FILE, npm_package
-from tests.support.documents import blocks
+from tests.support.documents import block
 from tests.support.npm import WEB, run
 from tests.support.processes.harness import Process, wait_until
 
@@ -64,7 +64,7 @@ def test_the_readme_lists_each_entry_point() -> None:
 
 
 def test_the_example_of_the_readme_runs_beside_old_peers(old_project: Path, tmp_path: Path) -> None:
-    (example,) = blocks(README, "js")
+    example = block(README, "js", "Example")
     output = tmp_path / "output"
     # Node 20 has a WebSocket only with this option.
     command = ["node", "--experimental-websocket", "visit.mjs"]

@@ -19,7 +19,7 @@ import pytest
 from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.npm import add_nuntwist, link_packages, run
 from tests.support.processes.command_line import nun_db
 from tests.support.processes.harness import PASSWORD, USER, Process
@@ -196,10 +196,10 @@ def guide(project: Path, node: Process) -> Path:
     """A directory with the examples of the guide, each in the file that its first line names."""
     guide = project / "guide"
     guide.mkdir()
-    for block in blocks(ROOT / "docs/guide/react.md", "tsx"):
-        name = block.partition("\n")[0].removeprefix("// ")
+    for code in blocks(ROOT / "docs/guide/react.md", "tsx"):
+        name = code.partition("\n")[0].removeprefix("// ")
         settings = f'{{ url: "{url_of(node)}", database: "shopping" }}'
-        (guide / name).write_text(block.replace('{ database: "app" }', settings))
+        (guide / name).write_text(code.replace('{ database: "app" }', settings))
     (guide / "index.html").write_text(GUIDE_PAGE)
     return guide
 
@@ -335,7 +335,7 @@ def test_the_guides_connection_does_nothing_on_a_server(guide: Path) -> None:
 
 
 def test_the_guide_runs_on_the_dev_server(node: Process, dev_server: str, open_page: Open) -> None:
-    (rules,) = blocks(ROOT / "docs/guide/react.md", "toml")
+    rules = block(ROOT / "docs/guide/react.md", "toml", "Write the rules")
     create_with_rules(node, "shopping", rules)
     page = open_page(f"{dev_server}/guide/")
     expect(page.locator("p")).to_have_text(["online: 1 of 1 cards. milk"])

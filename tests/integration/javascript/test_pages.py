@@ -20,7 +20,7 @@ from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.guides import expect_printed
 from tests.support.browsers.stored import wait_until_stored
-from tests.support.documents import blocks
+from tests.support.documents import block, blocks
 from tests.support.inputs.board import BOARD, BOARD_RULES, ROOT, TUTORIAL
 from tests.support.inputs.recipes import RECIPES, RULES_GUIDE
 from tests.support.memory_nodes.signed_tokens import SECRET, signed
@@ -163,9 +163,10 @@ def test_the_examples_of_the_queries_guide_print_what_their_comments_say(
 ) -> None:
     """The scripts of the guide run one after another in one page."""
     guide = ROOT / "docs/guide/queries.md"
-    create_with_rules(node, "app", 'auth.anonymous = "9/hour"\n' + blocks(guide, "toml")[0])
+    rules = block(guide, "toml", "Allow the queries")
+    create_with_rules(node, "app", 'auth.anonymous = "9/hour"\n' + rules)
     expect_printed(open_page(browser, node, "nuntwist.d.ts", "app-token"), blocks(guide, "js"))
-    (line,) = blocks(guide, "sh")
+    line = block(guide, "sh", "Queries over HTTP")
     line = line.replace("\\\n", "").replace("$TOKEN", "app-token")
     command = shlex.split(line.replace("127.0.0.1:3013", node.variables["NUN_HTTP_ADDR"]))
     done = subprocess.run([*command, "-sS"], capture_output=True, check=True, timeout=60)
@@ -177,7 +178,10 @@ def test_the_guide_to_rules_moves_a_cart_and_deletes_an_account(
 ) -> None:
     create_with_rules(node, "app", RECIPES)
     node.admin("use-db app app-token", f"set-signing-keys keep {SECRET}")
-    functions = [one for one in blocks(RULES_GUIDE, "js") if one.startswith("async function")]
+    functions = [
+        block(RULES_GUIDE, "js", "Keep a guest's data after sign-in"),
+        block(RULES_GUIDE, "js", "Delete a user's data"),
+    ]
     script = """async (token) => {
         const { connect } = await import("/nuntwist.js");
         const db = connect({ database: "app" });
@@ -204,15 +208,17 @@ def test_the_chat_of_the_offline_guide_keeps_its_messages_when_reloaded_offline(
 ) -> None:
     """The guide's scripts and rules form a chat, which is reloaded while the node is down."""
     guide = ROOT / "docs/guide/offline.md"
-    (rules,) = blocks(guide, "toml")
+    rules = block(guide, "toml", "Create the chat")
     for template in ("cards/{id}", "newest"):
         rules += f'[keys."{template}"]\nread = "anyone"\nwrite = "anyone"\n'
     create_with_rules(node, "app", rules)
     public = Path(node.variables["NUN_PUBLIC_DIR"])
-    scripts = blocks(guide, "js")
-    (public / "worker.js").write_text(scripts.pop(3))
+    worker, _register = blocks(guide, "js", "Add a service worker")
+    scripts = [script for script in blocks(guide, "js") if script != worker]
+    html = block(guide, "html", "Create the chat")
+    (public / "worker.js").write_text(worker)
     (public / "chat.js").write_text("".join(scripts) + "window.db = db;")
-    (public / "index.html").write_text(f"""{blocks(guide, "html")[0]}<ul id="alerts"></ul>
+    (public / "index.html").write_text(f"""{html}<ul id="alerts"></ul>
         <script>
         window.alert = (text) => alerts.appendChild(document.createElement("li")).append(text);
         </script>""")

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 from nuntwist.cli import main
 from nuntwist.net.http.nuntwist_js import module_response
-from tests.support.documents import ROOT
+from tests.support.documents import ROOT, blocks
 from tests.support.npm import add_nuntwist, link_packages, run
 
 RULES = """
@@ -353,12 +352,12 @@ def test_the_declarations_that_a_node_serves_reject_each_invalid_call(tmp_path: 
 
 
 def test_the_guide_compiles(tmp_path: Path) -> None:
-    guide = (ROOT / "docs/guide/types.md").read_text()
+    guide = ROOT / "docs/guide/types.md"
 
     def code(language: str) -> str:
-        blocks = re.findall(f"```{language}\n(.*?)```", guide, re.DOTALL)
-        assert blocks
-        return "".join(blocks)
+        examples = blocks(guide, language)
+        assert examples
+        return "".join(examples)
 
     page = code("ts").replace("../schema.js", "./schema.js")
     compile_page(tmp_path, rules=code("toml"), functions=code("python"), page=page)

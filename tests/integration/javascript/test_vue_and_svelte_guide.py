@@ -15,12 +15,12 @@ import pytest
 from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.npm import add_nuntwist, link_packages
 from tests.support.processes.dev import Dev
 
 GUIDE = ROOT / "docs/guide/vue-and-svelte.md"
-(RULES,) = blocks(GUIDE, "toml")
+RULES = block(GUIDE, "toml", "Create the project")
 
 VITE_CONFIG = """
 import { svelte } from "@sveltejs/vite-plugin-svelte";
@@ -120,13 +120,13 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     project = tmp_path_factory.mktemp("shopping")
     source = project / "src"
     source.mkdir()
-    for block in blocks(GUIDE, "(?:js|vue|svelte)"):
-        if wrong := re.match(r"// Wrong: this (\w+)", block):
+    for code in blocks(GUIDE, "(?:js|vue|svelte)"):
+        if wrong := re.match(r"// Wrong: this (\w+)", code):
             framework = wrong[1].lower()
-            component = LOOP_COMPONENT[framework].replace("EXAMPLE", block)
+            component = LOOP_COMPONENT[framework].replace("EXAMPLE", code)
             (source / f"Loop.{framework}").write_text(component)
         else:
-            (source / block.split()[1]).write_text(block)
+            (source / code.split()[1]).write_text(code)
     for framework, mount in MOUNT.items():
         page = PAGE.replace("FRAMEWORK", framework).replace("MOUNT", mount)
         (project / f"{framework}.html").write_text(page)

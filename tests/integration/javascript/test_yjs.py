@@ -16,14 +16,15 @@ from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.network import serving
 from tests.support.browsers.stored import wait_until_stored
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.npm import add_nuntwist, link_packages, run
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = ROOT / "docs/guide/shared-text.md"
-TRUSTED, UNTRUSTED = blocks(GUIDE, "toml")
+TRUSTED = block(GUIDE, "toml", "Write the rules")
+UNTRUSTED = block(GUIDE, "toml", "Untrusted editors")
 RULES = {
     "trusted": TRUSTED,
     "untrusted": UNTRUSTED,
@@ -95,7 +96,8 @@ def test_the_guides_page_survives_a_killed_node_and_a_reload(
 ) -> None:
     (port,) = free_ports(1)
     settings = f'"notes", url: "http://127.0.0.1:{port}"'
-    (project / "note.ts").write_text(blocks(GUIDE, "ts")[0].replace('"app"', settings))
+    example = block(GUIDE, "ts", "Connect a document")
+    (project / "note.ts").write_text(example.replace('"app"', settings))
     (project / "index.html").write_text(PAGE)
     run(project, "node_modules/.bin/vite", "build", "--assetsDir=.")
     files = {file.name: file.read_text() for file in (project / "dist").iterdir()}

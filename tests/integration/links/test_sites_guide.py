@@ -12,7 +12,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.command_line import NUN_DB, url
 from tests.support.processes.harness import (
     LIMIT,
@@ -37,7 +37,8 @@ def words(output: str) -> list[str]:
 
 @pytest.mark.smoke
 def test_the_commands_print_what_the_guide_says(tmp_path: Path) -> None:
-    (setup,), (program,) = blocks(GUIDE, "sh"), blocks(GUIDE, "python")
+    setup = block(GUIDE, "sh", "Start two sites")
+    program = block(GUIDE, "python", "Resolve conflicts in Python")
     ports = dict(zip(("4013", "5013"), map(str, free_ports(2)), strict=True))
     setup, session, program = (
         re.sub(r"\b[45]013\b", lambda found: ports[found[0]], text)

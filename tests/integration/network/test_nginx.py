@@ -16,6 +16,7 @@ import pytest
 from tests.support.browsers.browser import BROWSER_OPTIONS, CHROMIUM, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as browser_marks
+from tests.support.documents import block, section
 from tests.support.inputs.board import BOARD, BOARD_RULES, ROOT
 from tests.support.processes.harness import LIMIT, Process, wait_until
 from tests.support.processes.ports import free_ports
@@ -26,9 +27,9 @@ pytestmark = [
     *browser_marks,
     pytest.mark.skipif(NGINX is None, reason="no nginx is installed"),
 ]
-GUIDE = (ROOT / "docs/operations/network.md").read_text()
-(SERVER,) = re.findall(r"^```nginx\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
-SETTINGS = dict(re.findall(r"^    (NUN_\w+)=(.*)", GUIDE.partition("```nginx")[0], re.MULTILINE))
+GUIDE = ROOT / "docs/operations/network.md"
+SERVER = block(GUIDE, "nginx", "Configure nginx")
+SETTINGS = dict(re.findall(r"(?m)^    (NUN_\w+)=(.*)", section(GUIDE, "Configure the node")))
 
 CLASSIC = """() => new Promise((resolve, reject) => {
     const socket = new WebSocket(`ws://${location.host}/nun`);

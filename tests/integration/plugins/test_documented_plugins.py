@@ -16,7 +16,7 @@ from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.errors import StartError
 from nuntwist.interfaces import Engine
 from nuntwist.testing.conformance.shared_log import SharedLogConformance
-from tests.support.documents import blocks, install_plugin
+from tests.support.documents import block, install_plugin
 from tests.support.processes.harness import (
     OK,
     ROOT,
@@ -161,7 +161,6 @@ def test_the_log_plugin_refuses_writes_once_its_file_exists(tmp_path: Path) -> N
 
 
 def test_the_test_of_a_storage_passes(tmp_path: Path) -> None:
-    codes = blocks(ROOT / "docs/reference/plugins.md", "python")
-    (code,) = [code for code in codes if "StorageConformance" in code]
+    code = block(ROOT / "docs/reference/plugins.md", "python", "Test a storage")
     (tmp_path / "test_storage.py").write_text(code)
     subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, check=True, timeout=120)

@@ -25,7 +25,7 @@ from tests.support.browsers.stored import wait_until_stored
 from tests.support.browsers.webdriver import Browser
 from tests.support.browsers.webdriver import any_browser as any_browser  # a fixture
 from tests.support.browsers.webdriver import start_browser as start_browser  # a fixture
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block
 from tests.support.memory_nodes.providers import jwk, token
 from tests.support.npm import BUILT, WEB, install, run
 from tests.support.processes.command_line import nun_db
@@ -377,7 +377,7 @@ def test_the_chat_explains_refused_writes(public: Path, browser: Any, tmp_path: 
 def test_a_user_of_an_identity_provider_shares_and_deletes_an_account_across_devices(
     public: Path, open_page: Open, tmp_path: Path
 ) -> None:
-    (provider,) = blocks(EXAMPLES / "chat/README.md", "toml")
+    provider = block(EXAMPLES / "chat/README.md", "toml", "Run it on your own node")
     issuer = provider.split('"')[1]
     signed = token(iss=issuer, aud="chat", sub="auth0|ann", exp=time.time() + 3600)
     with serving({"keys": json.dumps({"keys": [jwk("a")]})}) as origin:

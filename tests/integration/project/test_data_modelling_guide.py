@@ -10,7 +10,7 @@ import pytest
 
 from nuntwist.client.testing import TemporaryNode
 from tests.support.browsers.browser import browser, pytestmark
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.terminals import ACTIVATE, run, running
 
 __all__ = ["browser", "pytestmark"]
@@ -21,11 +21,11 @@ URL = "http://127.0.0.1:3013"
 
 @pytest.mark.usefixtures("default_ports")
 def test_the_browser_logs_what_the_guide_shows(browser: Any, tmp_path: Path) -> None:
-    init, dev = blocks(GUIDE, "sh")[0].splitlines()
+    init, dev = block(GUIDE, "sh", "Model your data").splitlines()
     (tmp_path / ".venv").symlink_to(sys.prefix)
     run(tmp_path, init)
-    (tmp_path / "expenses/rules.toml").write_text(blocks(GUIDE, "toml")[0])
-    (tmp_path / "expenses/functions.py").write_text(blocks(GUIDE, "python")[0])
+    (tmp_path / "expenses/rules.toml").write_text(block(GUIDE, "toml", "Store relations as keys"))
+    (tmp_path / "expenses/functions.py").write_text(block(GUIDE, "python", "Make a name unique"))
     pasted = "".join(blocks(GUIDE, "js"))
     script = f"""async () => {{
       const lines = [];
@@ -41,7 +41,8 @@ def test_the_browser_logs_what_the_guide_shows(browser: Any, tmp_path: Path) -> 
 
 def test_the_cascading_removal_exceeds_the_limit_of_a_transaction(tmp_path: Path) -> None:
     (tmp_path / "rules.toml").write_text("\n".join(blocks(GUIDE, "toml")))
-    creation, removal = blocks(GUIDE, "python")
+    creation = block(GUIDE, "python", "Make a name unique")
+    removal = block(GUIDE, "python", "Remove a record with its children")
     (tmp_path / "functions.py").write_text(creation + removal.replace("app = App()", ""))
     (tmp_path / "node").mkdir()
     node = TemporaryNode(tmp_path / "node", tmp_path)

@@ -23,24 +23,19 @@ import yaml
 
 from nuntwist.cli.domain.command import TEMPLATES
 from nuntwist.config import make_config
+from tests.support.documents import block, blocks
 from tests.support.processes.harness import LIMIT, clean_environment, post, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.sources import SOURCES
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = Path(sys.executable).parent
-PAGE = (ROOT / "docs/operations/node.md").read_text()
+GUIDE = ROOT / "docs/operations/node.md"
+PAGE = GUIDE.read_text()
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "compose.yaml").read_text())
 UNITS = sorted((TEMPLATES / "systemd").iterdir())
 PORTS = ("3012", "3013", "3014", "3015")
-
-
-def blocks(section: str) -> list[str]:
-    """Return the shell blocks of a section of the guide."""
-    text = PAGE.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
-    assert text, section
-    return re.findall(r"^```sh\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 
 def here(text: str) -> str:
@@ -89,7 +84,7 @@ class Started:
 def credentials(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     """The variables that the first commands of the guide write into ``nuntwist.env``."""
     place = tmp_path_factory.mktemp("credentials")
-    (command,) = blocks("1. Create the credentials")
+    command = block(GUIDE, "sh", "Create the credentials")
     subprocess.run(["sh", "-ec", command], cwd=place, check=True)
     file = place / "nuntwist.env"
     assert file.stat().st_mode & 0o77 == 0
@@ -100,8 +95,8 @@ def credentials(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
 
 def test_the_shell_blocks_of_the_guide_have_valid_syntax() -> None:
-    for block in re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL):
-        subprocess.run(["sh", "-n"], input=block, text=True, check=True)
+    for script in blocks(GUIDE, "sh"):
+        subprocess.run(["sh", "-n"], input=script, text=True, check=True)
 
 
 def test_the_settings_in_the_guide_are_valid(credentials: dict[str, str]) -> None:

@@ -25,19 +25,13 @@ from tests.support.browsers.browser import CHROMIUM, expect
 from tests.support.browsers.browser import browser as browser
 from tests.support.browsers.domain import Mail, caddy, program, served
 from tests.support.browsers.notes import guest_page, leave, printed_codes, share_a_note
-from tests.support.documents import blocks
+from tests.support.documents import block, blocks
 from tests.support.processes.dev import Dev
 from tests.support.processes.ports import free_ports
 from tests.support.sources import SOURCES
 
 ROOT = Path(__file__).parents[3]
-
-
-def of_the_page() -> list[str]:
-    """The commands of docs/operations/node.md that install a node, and those that start it."""
-    page = (ROOT / "docs/operations/node.md").read_text()
-    section = page.partition("\n### Install for systemd\n")[2].partition("\n### ")[0]
-    return re.findall(r"^```sh\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+INSTALL, START = blocks(ROOT / "docs/operations/node.md", "sh", "Install for systemd")
 
 
 def run(*command: str | Path, cwd: Path) -> subprocess.CompletedProcess[str]:
@@ -83,8 +77,7 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
             shutil.copytree(ROOT / name, source / name, ignore=ignore)
         elif (ROOT / name).exists():
             shutil.copy(ROOT / name, source / name)
-    commands, _ = of_the_page()
-    commands = commands.replace("python3 ", f"{shlex.quote(sys.executable)} ")
+    commands = INSTALL.replace("python3 ", f"{shlex.quote(sys.executable)} ")
     commands = commands.replace("/opt/nuntwist", str(place / "venv"))
     quiet = "export PIP_QUIET=1 PIP_COMPILE=0 PIP_DISABLE_PIP_VERSION_CHECK=1\n"
     installed = run("sh", "-ec", quiet + commands, cwd=source)
@@ -121,8 +114,7 @@ def test_twistd_explains_the_options(programs: Path, tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("default_ports")
 def test_a_node_starts_with_the_commands_of_the_guide(programs: Path, tmp_path: Path) -> None:
-    _, commands = of_the_page()
-    commands = commands.replace("/opt/nuntwist/bin", str(programs))
+    commands = START.replace("/opt/nuntwist/bin", str(programs))
     commands = commands.replace("/tmp/nuntwist", str(tmp_path / "data"))
     (tmp_path / "nuntwist.env").write_text(
         "NUN_USER=admin\nNUN_PWD=pass+word/1=\n"
@@ -250,7 +242,7 @@ def test_a_shop_with_pydantic_a_secret_a_webhook_and_a_migration_works(
     (tmp_path / "functions.py").write_text("\n".join(functions))
     (tmp_path / ".env").write_text("STRIPE_WEBHOOK_SECRET=whsec_shop\n")
     visitors = 'auth.anonymous = "30/hour"\nfunctions.place_order.call = "anyone"\n'
-    (tmp_path / "rules.toml").write_text(visitors + blocks(migrations, "toml")[1])
+    (tmp_path / "rules.toml").write_text(visitors + block(migrations, "toml", "Widen the schema"))
     shutil.copy(parts / "shop_checks.py", tmp_path / "test_shop.py")
     typed = run(programs / "nun-db", "types", cwd=tmp_path)
     assert typed.returncode == 0, typed.stderr
@@ -316,7 +308,7 @@ def test_an_application_with_accounts_runs_in_development_and_on_a_domain(
     assert early.returncode == 0
     assert 'pip install "WHEEL_FILE[accounts]"' in early.stderr
 
-    commands = blocks(ROOT / "docs/guide/accounts.md", "sh")[0]
+    commands = block(ROOT / "docs/guide/accounts.md", "sh", "Create an application with accounts")
     install, init, develop = map(shlex.split, commands.splitlines())
     (wheel,) = programs.parents[1].glob("*.whl")
     extra = install[2].replace("WHEEL", str(wheel))

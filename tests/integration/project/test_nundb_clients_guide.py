@@ -13,18 +13,19 @@ from typing import Any
 
 import pytest
 
+from tests.support.documents import block, blocks, section
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process, clean_environment
 
 ROOT = Path(__file__).parents[3]
 CHROMIUM = shutil.which("chromium")
 PORTS = {"3012": "WebSocket", "3013": "HTTP", "3014": "TCP"}
-CLIENTS = (ROOT / "docs/guide/nundb-clients.md").read_text()
-SESSION = CLIENTS.partition("## 2. Create a database")[2].partition("\n## 4.")[0]
+CLIENTS = ROOT / "docs/guide/nundb-clients.md"
 
 
 def session_lines() -> list[str]:
-    found = re.findall(r"^```sh\n(.*?)^```", SESSION, re.MULTILINE | re.DOTALL)
-    return [line for block in found for line in block.splitlines()]
+    scripts = blocks(CLIENTS, "sh", "Create a database")
+    scripts += blocks(CLIENTS, "sh", "Connect your client")
+    return "".join(scripts).splitlines()
 
 
 @pytest.fixture(scope="module")
@@ -101,7 +102,7 @@ def test_the_first_session_of_the_clients_guide_prints_what_the_guide_says(node:
         assert run(write, node) == ""
         assert watcher.line() == "changed votes 41\n"
     assert run(listing, node) == "votes\t41\n"
-    assert "`empty;empty;value 1`" in SESSION
+    assert "`empty;empty;value 1`" in section(CLIENTS, "Create a database")
 
 
 def test_an_example_says_why_it_was_refused(node: Process) -> None:
@@ -146,9 +147,7 @@ TYPED = [
 def test_the_documented_escaping_stores_user_input_unchanged(node: Process, browser: Any) -> None:
     """Run the two lines of JavaScript from docs/guide/nundb-clients.md in a browser."""
     node.admin("create-db typed t")
-    text = CLIENTS.partition("## Escape user input")[2]
-    (lines,) = re.findall(r"^```js\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
-    to_write, to_read = lines.splitlines()
+    to_write, to_read = block(CLIENTS, "js", "Escape user input").splitlines()
     page = browser.new_page()
     # Do not open the console, because its Content Security Policy allows no other port.
     page.goto(f"http://127.0.0.1:{node.address('HTTP')[1]}/nuntwist.d.ts")

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from tests.support.browsers.browser import SECONDS, browser, expect, pytestmark
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.harness import wait_until
 from tests.support.processes.launcher import LIMIT, clean_environment
 from tests.support.processes.ports import free_ports
@@ -43,9 +43,12 @@ def logs(page: Any, text: str) -> Any:
 
 @pytest.mark.usefixtures("default_ports")
 def test_the_steps_with_one_node_work(browser: Any, tmp_path: Path) -> None:
-    make, create, change, start_tac, change_badly, _, _, _, start_application = blocks(README, "sh")
-    plugin, tac = blocks(README, "python")
-    (set_and_watch,) = blocks(README, "js")
+    make = block(README, "sh", "nuntwist")
+    create, change = blocks(README, "sh", "Set and watch from a browser")
+    set_and_watch = block(README, "js", "Set and watch from a browser")
+    plugin, tac = blocks(README, "python", "Run it from a .tac file, with a plugin")
+    start_tac, change_badly = blocks(README, "sh", "Run it from a .tac file, with a plugin")
+    start_application = block(README, "sh", "Build an application")
     make_run, _make_test = make.splitlines()
     init, dev = start_application.splitlines()
     (tmp_path / ".venv").symlink_to(sys.prefix)
@@ -78,7 +81,7 @@ def test_the_steps_with_one_node_work(browser: Any, tmp_path: Path) -> None:
 
 
 def test_the_watcher_goes_on_when_the_primary_is_killed(tmp_path: Path) -> None:
-    start, kill, stop = blocks(README, "sh")[5:8]
+    start, kill, stop = blocks(README, "sh", "Run three nodes, and kill the primary")
     # The port 402$n becomes ${ports[21]} if n is 1, and so does the port 4021.
     start = re.sub(r"\b40([123](?:\$n|[123]))", r"${ports[\1]}", start)
     slots = [kind + node for kind in "123" for node in "123"]

@@ -13,15 +13,15 @@ from nuntwist.client import Forbidden, connect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block
 from tests.support.processes.harness import Process, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = ROOT / "docs/guide/streaming.md"
-(RULES,) = blocks(GUIDE, "toml")
-(FUNCTIONS,) = blocks(GUIDE, "python")
-(PAGE,) = blocks(GUIDE, "html")
+RULES = block(GUIDE, "toml", "Write the rules")
+FUNCTIONS = block(GUIDE, "python", "Write the functions")
+PAGE = block(GUIDE, "html", "Write the page")
 SCRIPTED_MODEL = """
 from pathlib import Path
 

@@ -11,7 +11,7 @@ from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.guides import expect_printed
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.inputs.board import TUTORIAL, files_before
 from tests.support.processes.dev import Dev
 from tests.support.processes.programs import PYTEST, python
@@ -77,9 +77,10 @@ def test_the_first_javascript_examples_run_in_a_new_application(
     page = browser.new_page()
     guide = ROOT / "docs/guide/javascript.md"
     with (tmp_path / "notes/rules.toml").open("a") as rules:
-        rules.write(blocks(guide, "toml")[0])
+        rules.write(block(guide, "toml", "Create an application"))
     (tmp_path / "notes/public/app.js").write_text("")
     with Dev(tmp_path / "notes") as dev:
         page.goto(dev.url)
-        *in_browser, _in_node_js = blocks(guide, "js")
+        in_node_js = blocks(guide, "js", "With a bundler or in Node.js")
+        in_browser = [script for script in blocks(guide, "js") if script not in in_node_js]
         expect_printed(page, in_browser)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.terminals import ACTIVATE, run, running
 
 pytestmark = pytest.mark.usefixtures("default_ports")
@@ -18,14 +18,14 @@ pytestmark = pytest.mark.usefixtures("default_ports")
 SAVED_FILE = re.compile(r"Save (?:this|it) as `(\S+)`:\n\n```\w+\n(.*?)^```", re.M | re.S)
 
 
-def prepare(guide: str, folder: Path) -> tuple[list[str], list[str]]:
-    """Save the files of a guide, and return its commands and the outputs that it shows."""
+def prepare(guide: str, folder: Path) -> Path:
+    """Save the files of a guide, and return its path."""
     page = ROOT / "docs/guide" / guide
     (folder / ".venv").symlink_to(sys.prefix)
     for name, code in SAVED_FILE.findall(page.read_text()):
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(code)
-    return blocks(page, "sh"), blocks(page, "text")
+    return page
 
 
 def serving(folder: Path, command: str, ready: str = "is ready") -> AbstractContextManager[None]:
@@ -39,8 +39,15 @@ def assert_shows(output: str, documented: str) -> None:
 
 
 def test_the_guide_to_twistd(tmp_path: Path) -> None:
-    commands, (listening, status, applied, free_space) = prepare("twistd.md", tmp_path)
-    foreground, daemon, stop, start_application, apply, start_tac = commands
+    guide = prepare("twistd.md", tmp_path)
+    foreground = block(guide, "sh", "Run a node in the foreground")
+    listening = block(guide, "text", "Run a node in the foreground")
+    daemon, stop = blocks(guide, "sh", "Run it as a daemon")
+    status = block(guide, "text", "Run it as a daemon")
+    start_application, apply = blocks(guide, "sh", "Run an application")
+    applied = block(guide, "text", "Run an application")
+    start_tac = block(guide, "sh", "Run it from a .tac file")
+    free_space = block(guide, "text", "Run it from a .tac file")
     with serving(tmp_path, foreground):
         assert (tmp_path / "dbs").is_dir()
     try:
@@ -55,7 +62,8 @@ def test_the_guide_to_twistd(tmp_path: Path) -> None:
     with serving(tmp_path, start_tac, ready=free_space.partition("…")[2]):
         run(tmp_path, """nun-db call -d app roll '{"sides": 6}'""")
 
-    tac, own_observer = blocks(ROOT / "docs/guide/twistd.md", "python")
+    tac = block(guide, "python", "Run it from a .tac file")
+    own_observer = block(guide, "python", "Use your own log observer")
     (tmp_path / "node.tac").write_text(tac.replace("\nmake_tac", f"\n{own_observer}make_tac"))
     try:
         run(tmp_path, "twistd --pidfile node.pid -y node.tac")
@@ -65,8 +73,14 @@ def test_the_guide_to_twistd(tmp_path: Path) -> None:
 
 
 def test_the_guide_to_plugins(tmp_path: Path) -> None:
-    commands, (refused, raised, passed, refused_again) = prepare("plugins.md", tmp_path)
-    start_tac, create, low_bid, outbid, test, _install, start_installed, bid_again = commands
+    guide = prepare("plugins.md", tmp_path)
+    start_tac = block(guide, "sh", "Load it from a .tac file")
+    create, low_bid, outbid = blocks(guide, "sh", "Try it")
+    refused, raised = blocks(guide, "text", "Try it")
+    test = block(guide, "sh", "Test it")
+    passed = block(guide, "text", "Test it")
+    _install, start_installed, bid_again = blocks(guide, "sh", "Package it as a Twisted plugin")
+    refused_again = block(guide, "text", "Package it as a Twisted plugin")
     with serving(tmp_path, start_tac):
         assert_shows(run(tmp_path, f"{create}! {low_bid}{outbid}"), refused + raised)
     # The listener's test is already saved, so this run has one test more than that of step 4.
@@ -82,7 +96,10 @@ def test_the_guide_to_plugins(tmp_path: Path) -> None:
 
 
 def test_the_guide_to_embedding(tmp_path: Path) -> None:
-    (count_twice, start_tac, read_time), (counted,) = prepare("embed.md", tmp_path)
+    guide = prepare("embed.md", tmp_path)
+    count_twice = block(guide, "sh", "Start a node, use it, and stop it")
+    counted = block(guide, "text", "Start a node, use it, and stop it")
+    start_tac, read_time = blocks(guide, "sh", "Keep it running beside your own service")
     assert run(tmp_path, count_twice) == counted
     with serving(tmp_path, start_tac):
         assert re.fullmatch(r'"\d\d:\d\d:\d\d"\n', run(tmp_path, read_time))

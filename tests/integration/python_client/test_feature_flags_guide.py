@@ -22,14 +22,17 @@ import pytest
 from nuntwist.client import Forbidden, connect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.command_line import CREDENTIALS, nun_db, url
 from tests.support.processes.harness import LIMIT, Process, wait_until
 from tests.support.processes.programs import environment, python
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = ROOT / "docs/guide/feature-flags.md"
-READING, THREAD, SHOP, TASK = blocks(GUIDE, "python")
+READING = block(GUIDE, "python", "Read flags from memory")
+THREAD = block(GUIDE, "python", "Follow the changes in a thread")
+SHOP = block(GUIDE, "python", "Use the flags")
+TASK = block(GUIDE, "python", "With asyncio")
 TOKEN = "a+token/of=the-service"
 DEFAULTS = {"max_items": 20, "new_checkout": False}
 DJANGO = """
@@ -74,10 +77,10 @@ def node(tmp_path: Path) -> Iterator[Process]:
     """A node with the rules, the page and the user of the guide. It keeps its port at a restart."""
     public = tmp_path / "public"
     public.mkdir()
-    (public / "index.html").write_text(blocks(GUIDE, "html")[0])
+    (public / "index.html").write_text(block(GUIDE, "html", "Start a node"))
     with Process(tmp_path / "node", variables={"NUN_PUBLIC_DIR": str(public)}) as node:
         node.variables["NUN_HTTP_ADDR"] = "{}:{}".format(*node.address("HTTP"))
-        create_with_rules(node, "app", blocks(GUIDE, "toml")[0])
+        create_with_rules(node, "app", block(GUIDE, "toml", "Start a node"))
         create_user(node, TOKEN)
         yield node
 
@@ -90,7 +93,7 @@ def run(node: Process, command: str) -> str:
 
 
 def create_user(node: Process, token: str) -> None:
-    for command in blocks(GUIDE, "sh")[0].splitlines()[1:]:
+    for command in block(GUIDE, "sh", "Create a user for the service").splitlines()[1:]:
         command = command.replace("YOUR-TOKEN", "app-token").replace("$FLAGS_TOKEN", token)
         assert f"`{run(node, command)}`" in GUIDE.read_text()
 

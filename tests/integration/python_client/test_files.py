@@ -16,15 +16,16 @@ from PIL import Image
 from nuntwist.client import Admin, Conflict, NuntwistError, connect
 from nuntwist.client.asyncio import connect as connect_async
 from nuntwist.client.testing import TemporaryNode
-from tests.support.documents import blocks
+from tests.support.documents import block, blocks
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/files.md"
 RULES = "\n".join(blocks(GUIDE, "toml"))
-FIRST_EXAMPLE, *OTHER_EXAMPLES = blocks(GUIDE, "python")
-FUNCTIONS = FIRST_EXAMPLE + "\n".join(OTHER_EXAMPLES).replace("app = App()", "")
+THUMBNAILS = block(GUIDE, "python", "Thumbnails")
+OTHER_EXAMPLES = [example for example in blocks(GUIDE, "python") if example != THUMBNAILS]
+FUNCTIONS = THUMBNAILS + "\n".join(OTHER_EXAMPLES).replace("app = App()", "")
 CONTENT = random.Random(1).randbytes(3_000_000)
 COPIES = """
 from nuntwist.app import Response

@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 from nuntwist.client import connect, requests, state
-from tests.support.documents import blocks
+from tests.support.documents import block, blocks_in
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process
 from tests.support.processes.programs import PYTEST, environment, python
 
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
 GUIDE = (ROOT / "docs/guide/python.md").read_text()
-TEST_OF_A_BACK_END = blocks(ROOT / "docs/guide/testing.md", "python")[-1]
+TEST_OF_A_BACK_END = block(ROOT / "docs/guide/testing.md", "python", "Test a separate back end")
 TEST_OF_THE_VIEWS = """
 import asyncio, gc
 import django.test
@@ -70,10 +70,10 @@ def test_the_stream_ends_its_watch_when_the_visitor_leaves(nuntwist_db):
 def programs() -> dict[str, str]:
     """Return the guide's programs by file name. Blocks without a name form ``blocking.py``."""
     found: dict[str, str] = {}
-    for block in re.findall(r"^```python\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL):
-        named = re.match(r"# (\w+\.py)\n", block)
+    for code in blocks_in(GUIDE, "python"):
+        named = re.match(r"# (\w+\.py)\n", code)
         name = named[1] if named else "blocking.py"
-        found[name] = found.get(name, "") + block
+        found[name] = found.get(name, "") + code
     return found
 
 
@@ -93,7 +93,10 @@ def test_a_program_prints_what_the_guide_says(name: str, url: str, tmp_path: Pat
 
 
 def test_the_guides_to_testing_and_web_frameworks_work(tmp_path: Path) -> None:
-    service, urls, stream = blocks(ROOT / "docs/guide/web-frameworks.md", "python")
+    guide = ROOT / "docs/guide/web-frameworks.md"
+    service = block(guide, "python", "FastAPI")
+    urls = block(guide, "python", "Django")
+    stream = block(guide, "python", "Stream changes from a view")
     (tmp_path / "service.py").write_text(service + stream)
     (tmp_path / "urls.py").write_text(urls)
     (tmp_path / "test_views.py").write_text(TEST_OF_THE_VIEWS)

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.client import Admin, connect
-from tests.support.documents import ROOT
+from tests.support.documents import ROOT, blocks
 from tests.support.processes.command_line import NUN_DB, url
 from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process, clean_environment
 
@@ -34,11 +34,10 @@ docker() {{
 """
 
 
-def documented(part: str) -> str:
-    text = (ROOT / "docs/operations/backups.md").read_text()
-    blocks: list[str] = re.findall(r"```\w*\n(.*?)```", text, re.DOTALL)
-    block = next(block for block in blocks if part in block)
-    return block.replace("/data/", "$NUN_DBS_DIR/")
+def documented(heading: str) -> list[str]:
+    """Return the shell blocks of a section, adapted to the node's data directory."""
+    scripts = blocks(ROOT / "docs/operations/backups.md", "sh", heading)
+    return [script.replace("/data/", "$NUN_DBS_DIR/") for script in scripts]
 
 
 def of_unit(name: str) -> str:
@@ -49,12 +48,16 @@ def of_unit(name: str) -> str:
     return script.replace("$$", "$").replace("%%", "%")
 
 
-STAGE = documented("backup-app")
+(STAGE,) = documented("Make a backup")
+(COPY_OFF_VOLUME,) = documented("Copy it off the volume")
+_COPY_BACK, RESTORE = documented("Restore the application")
+(BACK_UP_AND_CHECK,) = documented("Make a backup and check it")
+_ENABLE_TIMER, BACK_UP_CONTAINER = documented("Repeat it each night")
 NEED_THE_NODE = [
     STAGE,
-    documented("docker cp"),
-    documented("nun-db backup -"),
-    documented("nun-db backup all").splitlines()[0].replace("all.", "all-$$."),
+    COPY_OFF_VOLUME,
+    BACK_UP_CONTAINER,
+    BACK_UP_AND_CHECK.splitlines()[0].replace("all.", "all-$$."),
     of_unit("nuntwist-backup.service"),
 ]
 RECIPES = [*NEED_THE_NODE, of_unit("accounts-backup.service")]
@@ -138,6 +141,6 @@ def test_a_half_full_volume_is_backed_up_and_restored(node: Process) -> None:
         assert "has all keys" in shell(node, "nun-db backup copied.nun", status=1)
         db.upload("f/2", bytes(5 * MIB))
     shell(node, "rm -r $NUN_DBS_DIR/files/d")
-    shell(node, documented("restore-app"))
+    shell(node, RESTORE)
     with connect(url(node), "d", token="tok", timeout=LIMIT) as db, db.open_file("f/1") as file:
         assert file.read() == content

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.support.cases import CAMPAIGN
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.command_line import fetch
 from tests.support.processes.harness import Process, run_to_end, wait_until
@@ -28,12 +28,10 @@ from tests.support.processes.production import (
 )
 from tests.support.servers.s3 import BUCKET
 
-RUNBOOKS = blocks(ROOT / "docs/operations/runbooks.md", "sh")
-(CHECK_THE_DATA,) = (block for block in RUNBOOKS if block.startswith("nun-db status"))
-DECLARE_MOVED = blocks(ROOT / "docs/reference/copies.md", "sh")[-1]
-(STOP_AND_CHECK,) = (
-    block for block in blocks(ROOT / "docs/operations/s3.md", "sh") if "journalctl" in block
-)
+CHECK_THE_DATA = block(ROOT / "docs/operations/runbooks.md", "sh", "Check the data")
+COPIES = ROOT / "docs/reference/copies.md"
+_DECLARE_COPY, DECLARE_MOVED = blocks(COPIES, "sh", "If a node reports that it was copied or moved")
+STOP_AND_CHECK = block(ROOT / "docs/operations/s3.md", "sh", "Move or copy a node")
 
 
 def restart(node: Process, **settings: str) -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from nuntwist.client import connect
 from tests.support.browsers.domain import Mail, served
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.instances import NUN_DB, Served, nun_db
 from tests.support.processes.ports import free_ports
@@ -21,8 +21,10 @@ from tests.support.processes.production import Production, lose_disks, shell, up
 from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
 from tests.support.servers.s3 import BUCKET, Seaweed, objects_under, snapshot_settings
 
-BLOCKS = blocks(ROOT / "docs/operations/backups.md", "sh")
-CHECK, RESTORE_ACCOUNTS, AFTER_START, RESTORE = BLOCKS[5:9]
+GUIDE = ROOT / "docs/operations/backups.md"
+CHECK = block(GUIDE, "sh", "Check whether S3 has newer snapshots")
+RESTORE_ACCOUNTS, AFTER_START = blocks(GUIDE, "sh", "Start from newer snapshots")
+RESTORE = block(GUIDE, "sh", "Restore the backup")
 JOB_RULES = """
 [keys.reminded]
 read = "signed-in"

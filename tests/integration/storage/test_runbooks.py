@@ -22,7 +22,7 @@ from typing import Any
 import pytest
 
 from nuntwist.client import Admin, NuntwistError, Unauthorized, connect
-from tests.support.documents import ROOT
+from tests.support.documents import ROOT, blocks_in
 from tests.support.processes.command_line import NUN_DB, url
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import (
@@ -37,7 +37,7 @@ from tests.support.servers.s3 import WEED, Seaweed, snapshot_settings
 
 PAGE = (ROOT / "docs/operations/runbooks.md").read_text()
 RUNBOOKS = {
-    section.partition("\n")[0]: "".join(re.findall(r"^```sh\n(.*?)^```", section, re.M | re.S))
+    section.partition("\n")[0]: "".join(blocks_in(section, "sh"))
     for section in PAGE.split("\n## ")[1:]
     if "```sh" in section
 }

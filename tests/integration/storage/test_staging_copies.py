@@ -14,16 +14,19 @@ import pytest
 
 from nuntwist.client import connect
 from tests.support.cases import CAMPAIGN
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.memory_nodes.stored_files import RULES
 from tests.support.processes.command_line import fetch, url
 from tests.support.processes.harness import Process
 from tests.support.processes.production import Production, admin, shell, until_united, upload
 from tests.support.servers.s3 import objects_under
 
-GUIDE = blocks(ROOT / "docs/operations/staging.md", "sh")
-*_, BACK_UP, RESTORE, CHECK = GUIDE
-COPY_DIRECTORY, DECLARE_COPY, _ = blocks(ROOT / "docs/reference/copies.md", "sh")
+GUIDE = ROOT / "docs/operations/staging.md"
+BACK_UP, RESTORE = blocks(GUIDE, "sh", "Copy a bare node")
+CHECK = block(GUIDE, "sh", "Check the copy")
+COPIES = ROOT / "docs/reference/copies.md"
+COPY_DIRECTORY = block(COPIES, "sh", "Copy from a data directory or a cloned disk")
+DECLARE_COPY, _DECLARE_MOVED = blocks(COPIES, "sh", "If a node reports that it was copied or moved")
 
 
 def single_node(production: Production) -> list[Process]:

@@ -18,7 +18,7 @@ import pytest
 
 from nuntwist.client import Database, connect
 from tests.support.browsers.domain import Mail, served
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.processes.visitor import ORIGIN, Visitor
@@ -27,9 +27,17 @@ from tests.support.servers.s3 import BUCKET, KEY_ID, SECRET, Seaweed, objects_un
 pytestmark = pytest.mark.skipif(not shutil.which("rsync"), reason="rsync is not installed")
 
 GUIDE = ROOT / "docs/operations/three-machines.md"
-NODE_SETTINGS, ACCOUNTS_SETTINGS = blocks(GUIDE, "ini")
-INSTALL, STATUS, BACKUP, RESTORE, START_ACCOUNTS, RELEASE_JOBS = blocks(GUIDE, "sh")[:6]
-APPLY, RESTART, COPY_ASSETS, COPY_PAGES = blocks(GUIDE, "sh")[6:]
+INSTALL = block(GUIDE, "sh", "Install the release on each machine")
+NODE_SETTINGS = block(GUIDE, "ini", "Start the nodes")
+STATUS = block(GUIDE, "sh", "Start the nodes")
+BACKUP = block(GUIDE, "sh", "Back up the container")
+RESTORE = block(GUIDE, "sh", "Restore the keys and files")
+ACCOUNTS_SETTINGS = block(GUIDE, "ini", "Start the accounts server")
+START_ACCOUNTS = block(GUIDE, "sh", "Start the accounts server")
+RELEASE_JOBS = block(GUIDE, "sh", "Release the jobs")
+APPLY = block(GUIDE, "sh", "Store the rules")
+RESTART = block(GUIDE, "sh", "Restart the nodes with the new functions")
+COPY_ASSETS, COPY_PAGES = blocks(GUIDE, "sh", "Publish the pages")
 RULES = """
 [auth.accounts]
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block
 from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
@@ -60,11 +60,12 @@ def spending_node(directory: Path) -> Iterator[Process]:
     """Start the node. Its database is ``app``, and only the back end may use the query ``echo``."""
     folder = directory / "app"
     folder.mkdir(parents=True)
-    auth, function = blocks(GUIDE, "toml")[0].split("\n\n")
+    auth, function = block(GUIDE, "toml", "Allow visitors to call it").split("\n\n")
     rules = auth + RULES + function
     (folder / "rules.toml").write_text(rules)
-    history = blocks(PAGING, "python")[0].replace("app = App()", "")
-    (folder / "functions.py").write_text(blocks(GUIDE, "python")[0] + history + ECHO)
+    history = block(PAGING, "python", "Return a page").replace("app = App()", "")
+    spending = block(GUIDE, "python", "Write the function")
+    (folder / "functions.py").write_text(spending + history + ECHO)
     with Process(directory / "node", variables={"NUN_APP": str(folder)}) as node:
         create_with_rules(node, "app", rules)
         yield node

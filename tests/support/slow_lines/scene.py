@@ -26,7 +26,7 @@ import pytest
 
 from nuntwist.client import Admin, connect
 from tests.support.browsers.browser import BROWSER_OPTIONS
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.harness import LIMIT, USER, Process, wait_until
 from tests.support.processes.instances import Served
@@ -184,7 +184,7 @@ class Scene:
         return f"http://{host}:{PROXY_PORT}"
 
     def _start_nginx(self) -> None:
-        (server,) = blocks(ROOT / "docs/operations/network.md", "nginx")
+        server = block(ROOT / "docs/operations/network.md", "nginx", "Configure nginx")
         server = server.replace("listen 80", f"listen {PROXY_PORT}")
         kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
         paths = "".join(f"{kind}_temp_path {kind};" for kind in kinds)

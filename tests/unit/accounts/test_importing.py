@@ -17,7 +17,7 @@ from nuntwist.accounts import user_file
 from nuntwist.cli.accounts import store
 from nuntwist.storage.backups.import_sources import line_of, read_lines
 from tests.support.accounts_server import Browser, Server, last_code, server
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block
 from tests.support.memory_nodes.fake_node import Network, Outcome, Run, is_refused, run
 
 __all__ = ["run", "server"]
@@ -213,12 +213,14 @@ def write_exports(ann: str, ben: str) -> None:
         database.execute("INSERT INTO posts VALUES ('p2', '', 'Without an author')")
 
 
-@pytest.mark.parametrize("source", [0, 1], ids=["Firebase", "PocketBase"])
-def test_the_programs_of_the_guide_convert_an_export(run_import: Import, source: int) -> None:
-    expected, printed = blocks(GUIDE, "text")
+@pytest.mark.parametrize("source", ["Firebase", "PocketBase"])
+def test_the_programs_of_the_guide_convert_an_export(run_import: Import, source: str) -> None:
+    expected = block(GUIDE, "text", "List the users")
+    printed = block(GUIDE, "text", "Import the users")
     ann, ben = (line.split(",")[1] for line in expected.splitlines()[1:])
     write_exports(ann, ben)
-    for program in blocks(GUIDE, "python")[source::2]:
+    for heading in (f"Users of {source}", f"Data of {source}"):
+        program = block(GUIDE, "python", heading)
         exec(program, {"__name__": "__main__"})
     assert Path("users.csv").read_text() == expected
     outcome = run_import(Path("users.csv").read_bytes())
@@ -229,10 +231,10 @@ def test_the_programs_of_the_guide_convert_an_export(run_import: Import, source:
     assert json.loads(post["value"]) == {"author": f"account:{ann}", "text": "Hi"}
 
 
-@pytest.mark.parametrize("source", [0, 1], ids=["Firebase", "PocketBase"])
-def test_the_programs_can_bring_unverified_users_too(run_import: Import, source: int) -> None:
+@pytest.mark.parametrize("source", ["Firebase", "PocketBase"])
+def test_the_programs_can_bring_unverified_users_too(run_import: Import, source: str) -> None:
     write_exports("ann", "ben")
-    program = blocks(GUIDE, "python")[source]
+    program = block(GUIDE, "python", f"Users of {source}")
     exec(program.replace("UNVERIFIED = False", "UNVERIFIED = True"), {"__name__": "__main__"})
     assert "Created 3 accounts" in run_import(Path("users.csv").read_bytes()).err
     assert Browser("10.0.0.1").sign_in("eve@example.com")["user"] == "account:eve"

@@ -242,9 +242,9 @@ def test_closed_sign_up_reveals_no_unusual_or_deactivated_account(server: Server
 
 
 def test_the_examples_of_the_guide(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
-    texts = [text.strip() for text in blocks(ROOT / "docs/guide/accounts.md", "text")]
-    middle = texts.index("ACCOUNTS_SIGN_UP=closed")
-    domains, refusal, _, printed = texts[middle - 2 : middle + 2]
+    guide = ROOT / "docs/guide/accounts.md"
+    domains, refusal = map(str.strip, blocks(guide, "text", "Name your domains"))
+    _, printed = map(str.strip, blocks(guide, "text", "Or close sign-up, and invite people"))
     close_after_ann(server)
     server.configure(mail=None)
     browser = Browser("10.0.0.1")

@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 from nuntwist.testing import PageConnection
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.memory_nodes.providers import Scene, jwk, token
 from tests.support.memory_nodes.rules import site_with_functions
 
@@ -49,7 +49,7 @@ def test_every_term_in_the_translation_table_occurs_in_the_rules_of_the_guide() 
 
 
 def test_both_sets_of_rules_cover_the_same_paths() -> None:
-    (theirs,) = blocks(GUIDE, "json")
+    theirs = block(GUIDE, "json", "Translate the rules")
     assert list(json.loads(theirs)["rules"]) == re.findall(r'^\[keys\."(\w+)', RULES, re.MULTILINE)
 
 
@@ -115,7 +115,8 @@ def test_the_rules_protect_rooms_members_and_messages() -> None:
 
 def test_the_functions_close_a_room_and_count_the_users() -> None:
     without_provider = RULES[RULES.index("[keys.") :]
-    site = site_with_functions(rules=without_provider, code=blocks(GUIDE, "python")[0])
+    code = block(GUIDE, "python", "Translate the Cloud Functions")
+    site = site_with_functions(rules=without_provider, code=code)
     site.set({"rooms/r": {"admin": "signed:ann"}, "users/a": {"name": "Ann"}})
     site.set({f"members/r/{number}": True for number in range(1001)})
     site.set({"messages/r/1": {"text": "Bye"}})

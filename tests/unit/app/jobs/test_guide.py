@@ -9,7 +9,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from nuntwist.testing import MemoryNode
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 from tests.support.memory_nodes.jobs import ask, jobs, start
 from tests.support.memory_nodes.rules import site_with_functions
 
@@ -26,7 +26,9 @@ def node_with(function: str) -> MemoryNode:
 
 def test_a_table_seats_four_players_once_each() -> None:
     guide = ROOT / "docs/guide/functions.md"
-    site = site_with_functions(rules=blocks(guide, "toml")[0], code=blocks(guide, "python")[0])
+    rules = block(guide, "toml", "Allow visitors to call it")
+    code = block(guide, "python", "Write a transaction function")
+    site = site_with_functions(rules=rules, code=code)
     *seated, again, fifth = [
         site.visitor(name).call("call", name="take_seat", args={"table": "7"})
         for name in ("ann", "ben", "cy", "di", "ann", "eve")

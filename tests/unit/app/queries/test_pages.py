@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block
 from tests.support.memory_nodes.rules import Site, site_with_functions
 
 GUIDE = ROOT / "docs/guide/paging.md"
-(CODE,) = blocks(GUIDE, "python")
+CODE = block(GUIDE, "python", "Return a page")
 
 
 def message(at: float, **fields: Any) -> dict[str, Any]:
@@ -19,7 +19,7 @@ def message(at: float, **fields: Any) -> dict[str, Any]:
 
 
 def chat(code: str = CODE) -> Site:
-    site = site_with_functions(rules=blocks(GUIDE, "toml")[0], code=code)
+    site = site_with_functions(rules=block(GUIDE, "toml", "Allow visitors to call it"), code=code)
     site.set({"members/a/signed:ann": True, "members/b/signed:ann": True})
     site.set({f"messages/a/{at}": message(at) for at in range(6)})
     return site
@@ -97,7 +97,8 @@ def test_a_cursor_hides_a_row_that_was_filtered_out() -> None:
 def test_only_where_keeps_a_row_secret_from_a_caller_who_chooses_a_bound(uses_where: bool) -> None:
     code = CODE
     if uses_where:
-        removed, *added = (line[1:] for line in blocks(GUIDE, "diff")[0].splitlines())
+        diff = block(GUIDE, "diff", "Keep rows secret")
+        removed, *added = (line[1:] for line in diff.splitlines())
         code = CODE.replace(removed, "\n".join(added))
     site = chat(code.replace("reverse=True", 'reverse=True, from_=context.get("bound")'))
     site.set({f"messages/a/{at}": message(at, hidden=False) for at in range(6)})

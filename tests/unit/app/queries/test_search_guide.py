@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block
 from tests.support.memory_nodes.rules import Site, site_with_functions
 
 GUIDE = ROOT / "docs/guide/query-functions.md"
-_, SCAN, WORDS = blocks(GUIDE, "python")
-_, RULES = blocks(GUIDE, "toml")
+SCAN = block(GUIDE, "python", "Scan the values")
+WORDS = block(GUIDE, "python", "Store the words")
+RULES = block(GUIDE, "toml", "Allow the search")
 TEXTS = ["Green tea, please", "A teapot", "Coffee"]
 
 

@@ -15,7 +15,7 @@ from nuntwist.interfaces import ICommandProvider
 from nuntwist.plugins import Command, CommandContext, Refused
 from nuntwist.protocol.calls.requests import Concern
 from nuntwist.testing import MemoryNode
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block
 from tests.support.memory_nodes.plugins import (
     APPEND,
     Commands,
@@ -95,6 +95,7 @@ def test_a_command_has_the_rights_of_its_client_unless_it_is_trusted(trusted: bo
     assert node.page("d").call("get", key="hidden")["value"] == ("u" if trusted else 7)
 
 
+REFERENCE = ROOT / "docs/reference/plugins.md"
 OWNED = """
 [keys."open/{id}"]
 read = "anyone"
@@ -203,16 +204,10 @@ def test_a_count_does_not_reveal_a_key_before_it_is_committed() -> None:
     assert "1" in reader.received()
 
 
-def documented(language: str, word: str) -> str:
-    """Return the code block of docs/reference/plugins.md that contains ``word``."""
-    return next(
-        block for block in blocks(ROOT / "docs/reference/plugins.md", language) if word in block
-    )
-
-
 def test_the_documented_ticket_cannot_be_forged() -> None:
     site = site_with_functions(
-        rules=documented("toml", "open_ticket"), code=documented("python", "open_ticket")
+        rules=block(REFERENCE, "toml", "Privileged writes"),
+        code=block(REFERENCE, "python", "Privileged writes"),
     )
     ann = site.visitor("ann")
     for number in (1, 2):
@@ -228,7 +223,8 @@ def test_the_documented_requirement_allows_only_the_trusted_command_to_write() -
         context.set(key, value)
 
     command = Command("order", order, right="w", help="", trusted=True)
-    site = Site(documented("toml", "orders/"), MemoryNode(plugins=[Commands(command)]))
+    rules = block(REFERENCE, "toml", "Trusted commands")
+    site = Site(rules, MemoryNode(plugins=[Commands(command)]))
     ann = site.visitor("ann")
     assert ann.call("set", key="orders/1", value=1)["data"]["kind"] == "forbidden"
     assert ann.call("increment", key="orders/1")["data"]["kind"] == "forbidden"

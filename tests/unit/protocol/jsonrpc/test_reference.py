@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from nuntwist.testing import MemoryNode
-from tests.support.documents import ROOT, blocks
+from tests.support.documents import ROOT, block, blocks
 
 PAGE = ROOT / "docs/reference/json.md"
 
@@ -26,7 +26,8 @@ def test_the_documented_conversations_match_the_node() -> None:
         count = sum(name[0] == letter for name in opaque.values())
         return f'"{found[1]}":"{opaque.setdefault(found[2], f"{letter}{count + 1}")}"'
 
-    first, second, queries = blocks(PAGE, "conversation")
+    first, second = blocks(PAGE, "conversation", "The JSON dialect")
+    queries = block(PAGE, "conversation", "Queries")
     for text in (first, second, queries):
         line = node.tcp()
         line.send("hello v1")
