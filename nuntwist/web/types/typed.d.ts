@@ -105,9 +105,8 @@ export type PagedName<S, Name = QueryName<S>> = Name extends string ? FunctionRe
 } ? Name : never : never;
 export type PagedArguments<S, Name> = Omit<FunctionArguments<S, Name>, "page">;
 export type PagedItem<S, Name> = ElementOf<Part<FunctionResult<S, Name>, "items">>;
-/** The last parameters of a call. `args` may be omitted if the function requires no argument. The
- * first form is outside the condition, which the compiler cannot evaluate in a generic wrapper. */
-export type CallParameters<Args, CallOptions = Abortable> = [args: Args, options?: CallOptions] | ({} extends Args ? [args?: Args, options?: CallOptions] : never);
+/** The last parameters of a call. `args` may be omitted if the function requires no argument. */
+export type CallParameters<Args, CallOptions = Abortable> = {} extends Args ? [args?: Args, options?: CallOptions] : [args: Args, options?: CallOptions];
 /** The methods of `Database` that a schema restricts. `Database` describes them in full. */
 interface TypedMethods<S> {
     /** The value of a key on the node; undefined if there is none. */

@@ -237,6 +237,7 @@ function watch<Key extends string>(
 ) {
   return db.watch(pattern, show);
 }
+const forward = (...parameters: Parameters<typeof db.call>) => db.call(...parameters);
 (await call("sit", { room: id }))[0].toFixed();
 (await callOn(db, "sit", { room: id }))[0].toFixed();
 call("leave", {});
