@@ -1,6 +1,6 @@
 // Hooks for React. types/react.d.ts documents them, and docs/guide/react.md shows their use.
 
-// Importing a hook by name would fail with an old React, before the check of its version below.
+// Importing a hook by name would fail with an old React, before the check below.
 import * as React from "react";
 import { copyOfData, shareInherited, shareUnchanged } from "./structural-sharing.js";
 import { addListener, keepSubscribed, watchFileUrl } from "./watching.js";
@@ -34,8 +34,8 @@ import { checked, cloneOf, copyOf } from "../values.js";
  */
 
 const { useEffect, useLayoutEffect, useMemo, useRef, useState, useSyncExternalStore } = React;
-const REACT_MAJOR = parseInt(React.version);
-if (REACT_MAJOR < 18) {
+// The version number proves nothing, because Preact has this hook and may still report 17.
+if (!useSyncExternalStore) {
   throw new Error(`nuntwist/react needs React 18 or later, not ${React.version}`);
 }
 
@@ -59,7 +59,7 @@ const EMPTY = {
 
 /** The kind of effect that runs before the browser draws a page that `Activity` reveals. React 18
  * warns of layout effects on a server, and needs none, because it has no `Activity`. */
-const useEffectBeforePaint = REACT_MAJOR >= 19 ? useLayoutEffect : useEffect;
+const useEffectBeforePaint = parseInt(React.version) >= 19 ? useLayoutEffect : useEffect;
 
 /** Serialise an option for comparison. Values that the client treats differently get different
  * texts.

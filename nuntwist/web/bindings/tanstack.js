@@ -189,7 +189,7 @@ function persistOf(prefix, { db, pattern }) {
 function syncOf(prefix, { db, pattern, query }, running) {
   return ({ collection, begin, write, commit, markReady, markError }) => {
     // TanStack DB does not export its version, but old versions lack this function.
-    if (!markError) throw new Error("nuntwist/tanstack needs @tanstack/db 0.15 or later");
+    if (!markError) console.warn("nuntwist/tanstack needs @tanstack/db 0.15 or later");
     if (!db) return;
     /** The values that the collection has, by key. @type {Map<string, Row>} */
     let synced = new Map();
@@ -231,7 +231,7 @@ function syncOf(prefix, { db, pattern, query }, running) {
         truncated = false;
         if (collection.status === "error") return;
         console.warn(`nuntwist: the collection of ${pattern} failed: ${error.message}`);
-        markError(error);
+        markError?.(error);
       },
     });
     const active = { retry: watch.retry, isTruncated: () => truncated };

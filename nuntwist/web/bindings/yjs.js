@@ -30,7 +30,7 @@ const LIFECYCLE = ["pagehide", "visibilitychange", "pageshow"];
 /** @param {string} prefix @param {unknown} doc @param {ProviderOptions} options */
 function settingsOf(prefix, doc, { awareness, ...options }) {
   // Yjs does not export its version, but old versions lack this function.
-  if (!Y.decodeUpdate) throw new Error("nuntwist/yjs needs Yjs 13.6");
+  if (!Y.decodeUpdate) console.warn("nuntwist/yjs needs Yjs 13.6");
   if (typeof prefix !== "string" || !/^[^*]*[^*/]$/.test(prefix)) {
     throw invalid("prefix", 'must be a key such as "notes/1"');
   }

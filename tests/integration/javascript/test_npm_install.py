@@ -28,7 +28,7 @@ nuntwistCollectionOptions({ db: null, pattern: "cards/*" }).sync.sync({ markRead
 """
 OLD_PROVIDER = """
 import { NuntwistProvider } from "nuntwist/yjs";
-new NuntwistProvider({}, "notes/1", {});
+try { new NuntwistProvider({}, "notes/1", {}); } catch {}
 """
 
 
@@ -82,18 +82,36 @@ def test_the_example_of_the_readme_runs_beside_old_peers(old_project: Path, tmp_
                 program.kill()
 
 
+def run_script(project: Path, script: str) -> subprocess.CompletedProcess[str]:
+    command = ["node", "--input-type=module", "--eval", script]
+    return subprocess.run(command, cwd=project, capture_output=True, text=True, timeout=300)
+
+
+def test_the_hooks_name_the_version_of_react_that_they_need(old_project: Path) -> None:
+    failed = run_script(old_project, 'import "nuntwist/react";')
+    assert "Error: nuntwist/react needs React 18 or later, not 16.14.0\n" in failed.stderr
+
+
+def test_the_hooks_accept_a_library_that_has_them_under_an_old_version(
+    old_project: Path, tmp_path: Path
+) -> None:
+    """Preact does that before its release 10.24."""
+    project = shutil.copytree(old_project, tmp_path / "project")
+    (project / "node_modules/react/index.js").write_text(
+        'exports.version = "17.0.2"; exports.useSyncExternalStore = () => {};'
+    )
+    imported = run_script(project, 'import "nuntwist/react";')
+    assert imported.returncode == 0, imported.stderr
+
+
 @pytest.mark.parametrize(
-    ("script", "message"),
+    ("script", "warning"),
     [
-        ('import "nuntwist/react";', "nuntwist/react needs React 18 or later, not 16.14.0"),
         (OLD_COLLECTION, "nuntwist/tanstack needs @tanstack/db 0.15 or later"),
         (OLD_PROVIDER, "nuntwist/yjs needs Yjs 13.6"),
     ],
-    ids=["react", "tanstack", "yjs"],
+    ids=["tanstack", "yjs"],
 )
-def test_a_binding_names_the_version_that_it_needs(
-    old_project: Path, script: str, message: str
-) -> None:
-    command = ["node", "--input-type=module", "--eval", script]
-    failed = subprocess.run(command, cwd=old_project, capture_output=True, text=True, timeout=300)
-    assert f"Error: {message}\n" in failed.stderr
+def test_a_binding_warns_of_an_old_version(old_project: Path, script: str, warning: str) -> None:
+    ended = run_script(old_project, script)
+    assert (ended.returncode, ended.stderr) == (0, f"{warning}\n")
