@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -87,6 +88,19 @@ def test_a_restore_begins_only_with_intact_backups_of_one_day(
     main(["restore-server", str(tmp_path), *options.split()])
     assert message in "".join(capsys.readouterr())
     assert ("systemctl" in programs) == has_begun
+
+
+def test_the_storage_is_checked_with_the_archived_settings_only(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    check = Mock()
+    monkeypatch.setattr(restore, "check_in_subprocess", check)
+    monkeypatch.setattr(restore, "time_of_backup", str)
+    monkeypatch.setattr(os, "environ", {"PATH": "/bin", "NUN_S3_PREFIX": "current"})
+    restore._check_storage(tmp_path, {"NUN_S3_BUCKET": "archived"})
+    environment = check.call_args.kwargs["env"]
+    assert (environment["PATH"], environment["NUN_S3_BUCKET"]) == ("/bin", "archived")
+    assert "NUN_S3_PREFIX" not in environment
 
 
 @pytest.mark.parametrize("is_restored", [False, True])

@@ -26,3 +26,19 @@ def test_a_first_connect_tries_each_full_node_before_it_fails() -> None:
     driver.connection.start(lambda error: outcomes.append((type(error), len(driver.tried))))
     driver.run(5)
     assert outcomes == [(client.Unavailable, 3)]
+
+
+class DeadNodes(FullNodes):
+    """A network in which no WebSocket opens."""
+
+    def open(self, url: str) -> None:
+        self.tried.append(url)
+        self.soon(lambda: self.connection.lost("it is down"))
+
+
+def test_a_first_connect_fails_when_it_has_tried_each_dead_node() -> None:
+    driver = DeadNodes(["http://a", "http://b", "http://c"])
+    outcomes: list[tuple[type, int]] = []
+    driver.connection.start(lambda error: outcomes.append((type(error), len(driver.tried))))
+    driver.run(5)
+    assert outcomes == [(client.Unavailable, 3)]

@@ -266,7 +266,9 @@ def test_a_node_url_maps_to_its_websocket_url(url: str, expected: str) -> None:
     assert websocket_url(url) == expected
 
 
-@pytest.mark.parametrize("url", ["a:1", "ftp://a", "http://", "http://a:x", "http://u:pw@a", []])
+@pytest.mark.parametrize(
+    "url", ["a:1", "ftp://a", "http://", "http://a:x", "http://a..b", "http://u:pw@a", []]
+)
 def test_a_wrong_url_is_refused_at_once(url: Any) -> None:
     with pytest.raises(client.Invalid) as caught:
         client.connect(url, "board")

@@ -11,6 +11,7 @@ from msgspec import Raw
 from nuntwist import client
 from nuntwist.client.connection import TICK_SECONDS
 from nuntwist.client.generated_keys import split_key
+from nuntwist.client.node_clock import NodeClock
 from nuntwist.client.requests import REPEAT_SECONDS, PendingRequest, RequestKind
 from tests.support.memory_nodes.memory_client import MemoryDatabase
 from tests.support.memory_nodes.rules import Site, token_of
@@ -68,6 +69,11 @@ def test_the_time_is_right_offline_after_a_correction_and_a_sleep(step: float) -
     db.driver.cut()
     db.sleep(600)
     assert db.now() == pytest.approx(db.node_ms, abs=2)
+
+
+def test_before_the_first_login_the_time_is_that_of_the_device() -> None:
+    clock = NodeClock(wall=lambda: DAY, steady=lambda: 7.0)
+    assert (clock.now(), clock.has_diverged) == (DAY * 1000, False)
 
 
 def test_the_first_key_after_a_sleep_has_the_time_of_the_node() -> None:

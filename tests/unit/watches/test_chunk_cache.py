@@ -183,6 +183,46 @@ def test_a_resumed_visitor_gets_only_what_its_own_patterns_match(site: Site) -> 
 # -- memory --------------------------------------------------------------------------------------
 
 
+def test_a_resumed_user_gets_no_key_that_it_may_read_but_not_list(site: Site) -> None:
+    admin = site.node.admin("use-db d t", "create-user part p")
+    admin.send("set-permissions part r rows/*|l rows/1*")
+    position = site.node.page("d", "p", user="part").call("watch", patterns=["rows/*"])["position"]
+    changed = {key: "new" for key in ROWS if key < "rows/150"}
+    write(site, changed)
+    page = site.node.page("d", "p", user="part")
+    assert not page.call("watch", patterns=["rows/*"], since=position).get("reset")
+    assert seen(page) == {key: "new" for key in changed if key.startswith("rows/1")}
+
+
+def test_a_full_cache_keeps_the_chunks_that_were_used_last() -> None:
+    site = Site(RULES, MemoryNode(limits=Limits(chunk_cache=300_000)))
+    write(site, ROWS)
+    watcher(site, "ann", "rows/0*", "rows/1*", "rows/2*")
+    watcher(site, "bob", "rows/3*")
+    counters = site.node.node.counters
+    misses = counters.chunk_cache_misses
+    watcher(site, "cleo", "rows/3*")
+    assert counters.chunk_cache_misses == misses
+    watcher(site, "dan", "rows/0*")
+    assert counters.chunk_cache_misses > misses
+
+
+def test_cached_chunks_are_sent_in_short_steps(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    watcher(site, "ann")
+    send_chunks = catch_up.CatchUp._send_chunks
+    step_keys = []
+
+    def count_keys(self: Any, session: Any, behind: Any) -> list[bytes]:
+        queued = len(behind.keys)
+        rest = send_chunks(self, session, behind)
+        step_keys.append(queued - len(behind.keys))
+        return rest
+
+    monkeypatch.setattr(catch_up.CatchUp, "_send_chunks", count_keys)
+    assert seen(watcher(site, "bob")) == ROWS
+    assert 0 < max(step_keys) < len(ROWS) / 4
+
+
 @pytest.mark.parametrize("limit", [0, 100_000])
 def test_the_cache_stays_within_its_limit(limit: int) -> None:
     site = Site(RULES, MemoryNode(limits=Limits(chunk_cache=limit)))

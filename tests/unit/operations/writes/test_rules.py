@@ -267,6 +267,13 @@ def test_values_above_max_bytes_are_counted_but_are_not_invalid(
     assert len(found["oversized_examples"]) == min(oversized, 10)
 
 
+def test_all_invalid_values_are_counted_and_ten_are_named() -> None:
+    site = Site("")
+    site.set({f"notes/{number}": number for number in range(12)})
+    found = site.admin.call("check_values", text='[keys."notes/{id}"]\nschema.type = "string"')
+    assert (found["invalid"], len(found["examples"])) == (12, 10)
+
+
 def test_the_fields_of_the_node_do_not_make_a_stored_value_oversized() -> None:
     site = Site("")
     site.set({"notes/full": {"a": "x" * 92, "at": 1}, "notes/long": {"a": "x" * 93, "at": 1}})

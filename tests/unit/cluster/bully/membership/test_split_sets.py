@@ -47,6 +47,25 @@ def test_nodes_that_start_together_or_list_only_themselves_do_not_warn() -> None
     assert separate(fleet, *THREE, 4, 5, 5) == []
 
 
+def test_a_node_that_is_joined_within_seconds_logs_no_warning() -> None:
+    fleet = Fleet()
+    with capturedLogs() as events:
+        fleet.deploy(1, peers=THREE)
+        fleet.run(2.0)
+        assert NEVER_MET in fleet.problem(1)
+        fleet.new(2, THREE).start()
+        fleet.run(20.0)
+    assert not any(NEVER_MET in formatEvent(event) for event in events)
+
+
+def test_the_status_does_not_take_a_failover_for_a_split() -> None:
+    fleet = Fleet()
+    fleet.deploy(1, 2, peers=[1, 2])
+    former_primary = fleet.state(1)
+    new_primary = former_primary | {"primary": address_of(2)}
+    assert separate_primaries([former_primary, new_primary]) == []
+
+
 def test_the_status_finds_primaries_of_which_one_lists_the_other() -> None:
     fleet = Fleet()
     fleet.deploy(1, peers=[1, 2])
