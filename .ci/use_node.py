@@ -3,6 +3,7 @@
 ``lowest-versions`` runs this in a temporary directory, next to ``certificates.py`` of the tests.
 """
 
+import asyncio
 import re
 import socket
 import ssl
@@ -19,7 +20,7 @@ import jwt
 from certificates import Authority
 from jwt.algorithms import HMACAlgorithm
 from twisted.internet.task import react
-from websockets.sync.client import connect as connect_websocket
+from websockets.asyncio.client import connect as connect_websocket
 
 from nuntwist.client import Admin, Invalid, connect
 from nuntwist.client import twisted as twisted_client
@@ -112,10 +113,16 @@ def use_text_protocol(ports: dict[str, int], context: ssl.SSLContext | None) -> 
         connection.sendall(f"use-db board {TOKEN}\nget answer\n".encode())
         assert "value 42\n" in lines
     scheme = "wss" if context else "ws"
-    with connect_websocket(f"{scheme}://127.0.0.1:{ports['WebSocket']}", ssl=context) as websocket:
-        websocket.send(f"use-db board {TOKEN}")
-        websocket.send("get answer")
-        while websocket.recv(timeout=30) != "value 42\n":
+    asyncio.run(use_websocket(f"{scheme}://127.0.0.1:{ports['WebSocket']}", context))
+
+
+async def use_websocket(url: str, context: ssl.SSLContext | None) -> None:
+    """The blocking client of websockets reads and writes a TLS socket from two threads, which can
+    hang its handshake (https://github.com/python-websockets/websockets/issues/1387)."""
+    async with asyncio.timeout(30), connect_websocket(url, ssl=context) as websocket:
+        await websocket.send(f"use-db board {TOKEN}")
+        await websocket.send("get answer")
+        while await websocket.recv() != "value 42\n":
             pass
 
 
