@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from nuntwist import client
 from nuntwist.client.settings import ConnectionSettings
 from nuntwist.testing import MemoryNode
@@ -20,14 +22,6 @@ class FullNodes(MemoryDriver):
         self.soon(self.connection.turned_away)
 
 
-def test_a_first_connect_tries_each_full_node_before_it_fails() -> None:
-    driver = FullNodes(["http://a", "http://b", "http://c"])
-    outcomes: list[tuple[type, int]] = []
-    driver.connection.start(lambda error: outcomes.append((type(error), len(driver.tried))))
-    driver.run(5)
-    assert outcomes == [(client.Unavailable, 3)]
-
-
 class DeadNodes(FullNodes):
     """A network in which no WebSocket opens."""
 
@@ -36,8 +30,9 @@ class DeadNodes(FullNodes):
         self.soon(lambda: self.connection.lost("it is down"))
 
 
-def test_a_first_connect_fails_when_it_has_tried_each_dead_node() -> None:
-    driver = DeadNodes(["http://a", "http://b", "http://c"])
+@pytest.mark.parametrize("network", [FullNodes, DeadNodes])
+def test_a_first_connect_tries_each_node_before_it_fails(network: type[FullNodes]) -> None:
+    driver = network(["http://a", "http://b", "http://c"])
     outcomes: list[tuple[type, int]] = []
     driver.connection.start(lambda error: outcomes.append((type(error), len(driver.tried))))
     driver.run(5)
