@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.processes.harness import ROOT
 
-PREVIOUS_RELEASE = "13dffdc7c424998c3052e881b294531b88c18720"
-"""The commit of release 2.5.0."""
+PREVIOUS_RELEASE = "4af79a88cab81c311553f61ca668b62c3a2b966a"
+"""The commit of release 2.6.0."""
 CROWD = "tests/integration/javascript/crowd.mjs"
 """A program that runs 200 JavaScript clients of the release in whose folder it is."""
 
