@@ -72,7 +72,7 @@ class NodeConfig(Settings):
     same checks. A value is a number, a text, a path or a sequence of texts; the text that the
     variable would hold is accepted too, such as ``"64MiB"``. The environment is not read::
 
-        NodeConfig(dbs_dir="/var/lib/app", tcp_endpoints=("127.0.0.1:4014",), durability="disk")
+        NodeConfig(dbs_dir="/var/lib/app", tcp_endpoints=("127.0.0.1:4014",), log_level="warn")
 
     :ivar credentials_configured: whether the node has credentials other than the default ones. It
         is set when ``password`` is given. Listeners without a configured address then bind to all
@@ -97,6 +97,7 @@ class NodeConfig(Settings):
                 and "password" in sources
             ):
                 put(setting.field, setting.read(every_interface(setting.default)))
+        put("durability", _durability(self.durability, self))
         if self.app:
             is_given = "public_dir" in sources
             public = self.public_dir if is_given else os.path.join(self.app, self.public_dir)
@@ -191,11 +192,21 @@ def unfollowed_variables(config: NodeConfig, environment: Mapping[str, str]) -> 
     )
 
 
+def _durability(wanted: str, settings: Settings) -> str:
+    """Resolve ``auto``. An engine acknowledges writes without the node's own log, so a flush after
+    each batch would only delay the next batch."""
+    if wanted != "auto":
+        return wanted
+    return "interval" if settings.oplog_url else "disk"
+
+
 def _follows(config: NodeConfig, setting: Setting, text: str) -> bool:
     try:
         wanted = setting.read(text)
     except ValueError:
         return False
+    if setting.field == "durability":
+        wanted = _durability(wanted, config)
     if setting.field == "public_dir":
         return os.path.normpath(str(wanted)) == os.path.normpath(config.public_dir)
     return bool(wanted == getattr(config, setting.field))

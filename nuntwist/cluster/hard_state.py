@@ -72,6 +72,8 @@ class HardState(Struct, frozen=True):
     :ivar incomplete: whether the log may lack acknowledged entries
         (:mod:`nuntwist.cluster.bully.membership.log_integrity`).
     :ivar boot: boot id of the machine at the last start; empty if it is not known.
+    :ivar flushes: whether, since its last start, the node has flushed each write before
+        acknowledging it.
     :ivar clean: whether the node has shut down cleanly since its last start.
     :ivar reached: a log index up to which the log is known to have been on disk. A log that ends
         before this index has lost entries.
@@ -99,6 +101,7 @@ class HardState(Struct, frozen=True):
     left: int = 0
     incomplete: bool = False
     boot: str = ""
+    flushes: bool = False
     clean: bool = True
     reached: int = 0
     own_data: bool = False
@@ -113,6 +116,11 @@ class HardState(Struct, frozen=True):
     storage: str = ""
     oplog: str = "disk"
     suspended_at: int | None = None
+
+    @property
+    def is_replicated(self) -> bool:
+        """Whether other nodes or an engine have this node's log too."""
+        return bool(self.formed or self.shared or self.reader)
 
 
 class _Stored(Struct):
@@ -255,21 +263,22 @@ class NodeIdentity:
             )
         self.save(reader=is_reader)
 
-    def record_start(self, boot: str, flushed: bool, is_alone: bool) -> None:
+    def record_start(self, boot: str, flushes: bool, is_alone: bool) -> None:
         """Record a start, and mark the log as incomplete if the machine may have lost writes.
 
         :param boot: boot id of the machine. If it is empty, as on macOS, a crash of the process
             cannot be distinguished from a power failure, and is treated as one.
-        :param flushed: whether the node flushes its log to disk before it acknowledges a write.
+        :param flushes: whether the node will flush its log before it acknowledges a write. The
+            previous run may have had another setting, and is judged by its own.
         :param is_alone: whether the node runs without other nodes.
         :raise OSError: if the file could not be written.
         """
         hard_state = self.hard_state
         is_same_boot = bool(boot) and boot == hard_state.boot
-        lost = not hard_state.clean and not is_same_boot and not flushed
+        lost = not hard_state.clean and not is_same_boot and not hard_state.flushes
         incomplete = hard_state.incomplete or lost
         own_data = hard_state.own_data or is_alone
-        self.save(boot=boot, clean=False, incomplete=incomplete, own_data=own_data)
+        self.save(boot=boot, flushes=flushes, clean=False, incomplete=incomplete, own_data=own_data)
 
     def record_copy(self, last_index: int) -> int:
         """Record and return the log index up to which the data came from a copy or from snapshots.

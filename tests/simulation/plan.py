@@ -111,10 +111,7 @@ class Plan:
         return self.config.write_concern == "majority"
 
 
-_DISK: Final = Plan(
-    config=NodeConfig(write_concern="majority", durability="disk"),
-    faults=(*USUAL_FAULTS, "disk-fails"),
-)
+_DISK: Final = Plan(faults=(*USUAL_FAULTS, "disk-fails"))
 _STARTS: Final = Plan(apart=(0.0, 1.5), start_faults=START_FAULTS, seconds=3.0)
 _PAGES: Final = Plan(writers=2, watchers=0, pages=4, faults=PAGE_FAULTS)
 _CROWD: Final = Plan(writers=1, watchers=0, pages=1, crowd=1_000, seconds=6.0, faults=CROWD_FAULTS)
@@ -139,7 +136,9 @@ def _lazy(plan: Plan) -> Plan:
 PLANS: Final[Mapping[str, Plan]] = {
     "usual": Plan(),
     "primary": _lazy(Plan()),
-    # Power may fail, which loses data that was not flushed.
+    # The log is flushed once a second, and the power does not fail.
+    "interval": Plan(config=NodeConfig(write_concern="majority", durability="interval")),
+    # Disks fail too.
     "disk": _DISK,
     "primary-disk": _lazy(_DISK),
     "five": Plan(nodes=5, seconds=8.0),
@@ -255,7 +254,7 @@ MIX: Final[Sequence[str]] = (
     "primary",
     "starts",
     "full",
-    "usual",
+    "interval",
     "copies",
     "disk",
     "primary-disk",

@@ -221,3 +221,12 @@ def test_after_a_crash_the_log_is_complete_only_if_flushed_or_without_a_reboot(
         identity = NodeIdentity(files, random.Random(1))
         identity.record_start(boot, flushed, is_alone=False)
     assert identity.hard_state.incomplete == incomplete
+
+
+@pytest.mark.parametrize("flushed", [False, True])
+def test_a_run_that_has_lost_power_is_judged_by_its_own_durability(flushed: bool) -> None:
+    files = SimulatedFiles()
+    NodeIdentity(files, random.Random(1)).record_start("a", flushed, is_alone=False)
+    identity = NodeIdentity(files, random.Random(1))
+    identity.record_start("b", not flushed, is_alone=False)
+    assert identity.hard_state.incomplete != flushed
