@@ -41,9 +41,13 @@ class SetLog:
 
     def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int) -> int:
         if not self.peers.is_followed:
-            # Without other nodes, a record is committed as soon as it is written. Counting
-            # acknowledgements here would slow the command ``set`` by 3 to 7 %.
-            self.oplog.append(epoch, entries, entries[-1][INDEX])
+            # Without other nodes, a record is committed as soon as it is durable. Counting
+            # acknowledgements here would slow the command ``set`` by 3 to 7 %. The record may claim
+            # that for itself only if all earlier ones are durable, because recovery takes the
+            # commit index as evidence that they are.
+            durable = self.oplog.durable
+            follows_durable = entries[0][INDEX] == durable + 1
+            self.oplog.append(epoch, entries, entries[-1][INDEX] if follows_durable else durable)
             committed = self.oplog.durable
         else:
             self.oplog.append(epoch, entries, committed)

@@ -23,9 +23,7 @@ from nuntwist.storage.recovery import SnapshotMismatch
 from nuntwist.storage.snapshots.stores.kinds import BUILT_IN_STORAGES
 
 
-def accept_torn_write(
-    identity: NodeIdentity, storage: IStorage, durability: str, last_index: int
-) -> bool:
+def accept_torn_write(identity: NodeIdentity, storage: IStorage, last_index: int) -> bool:
     """Return whether a power cut can explain that the log is zeros after ``last_index``. If so, a
     member records that its log is incomplete, because a failing disk looks the same.
 
@@ -34,7 +32,7 @@ def accept_torn_write(
     hard_state = identity.hard_state
     flushed = [header.index for header in storage.held.values()]
     # A running member records an index that it has written, but not necessarily flushed.
-    if hard_state.clean or durability == "disk" or not hard_state.formed:
+    if hard_state.clean or hard_state.flushes or not hard_state.formed:
         flushed.append(hard_state.reached)
     if last_index < max(flushed, default=0):
         return False
@@ -52,7 +50,7 @@ def accept_loss(identity: NodeIdentity) -> bool:
     hard_state = identity.hard_state
     if hard_state.formed:
         identity.save(incomplete=True)
-    return bool(hard_state.formed or hard_state.shared or hard_state.reader)
+    return hard_state.is_replicated
 
 
 def load_data(

@@ -58,12 +58,14 @@ _BTIME: Final = struct.Struct("=qI")
 _BTIME_AT: Final = 80
 
 
-def flush_to_disk(descriptor: int) -> None:
+def flush_to_disk(descriptor: int, *, with_times: bool = True) -> None:
     """Flush a file or a directory, so that it survives a loss of power.
 
     On macOS, ``fsync`` leaves the data in the cache of the drive, and only ``F_FULLFSYNC`` empties
     that cache. Some file systems there, such as SMB, support nothing better than ``fsync``.
 
+    :param with_times: whether its modification time must survive too, which costs a commit of the
+        file system's journal.
     :raise OSError: if the flush fails.
     """
     full_flush: int | None = getattr(fcntl, "F_FULLFSYNC", None)
@@ -76,22 +78,27 @@ def flush_to_disk(descriptor: int) -> None:
             # data may be lost, and a second flush would hide that.
             if error.errno not in (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY):
                 raise
-    os.fsync(descriptor)
+    if sys.platform != "darwin" and not with_times:
+        os.fdatasync(descriptor)
+    else:
+        os.fsync(descriptor)
 
 
 class DiskHandle(io.FileIO):
     """A file that is open for appending, without a buffer. All methods raise OSError."""
 
     def __init__(self, path: str, flags: int = 0) -> None:
-        super().__init__(path, "a", opener=lambda _, usual: os.open(path, usual | flags, 0o600))
+        # With O_APPEND, the data would be written behind the padding instead of into it.
+        flags |= os.O_WRONLY | os.O_CREAT
+        super().__init__(path, "a", opener=lambda *_: os.open(path, flags, 0o600))
 
     @property
     def size(self) -> int:
-        """Its length in bytes."""
+        """Its length in bytes, including any padding."""
         return os.fstat(self.fileno()).st_size
 
     def reserve(self, was_full: bool) -> int | None:
-        """Preallocate up to ``RESERVE`` bytes past the end of the file, so that no other file can
+        """Preallocate up to ``RESERVE`` bytes past the end of the data, so that no other file can
         take that space. ``truncate`` frees it. Without ``fallocate``, only check that the space is
         free.
 
@@ -100,16 +107,27 @@ class DiskHandle(io.FileIO):
         :return: after how many more bytes to call this again; None if the disk is full.
         """
         disk = os.fstatvfs(self.fileno())
-        file = os.fstat(self.fileno())
+        end = self.tell()
         reserve = min(RESERVE, disk.f_blocks * disk.f_frsize // 16)
-        missing = min(reserve, file.st_size + reserve - file.st_blocks * 512)
+        missing = min(reserve, end + reserve - os.fstat(self.fileno()).st_blocks * 512)
         if disk.f_bavail * disk.f_frsize < (2 * reserve if was_full else missing):
             return None
-        span = ctypes.c_int64(file.st_size), ctypes.c_int64(reserve)
+        span = ctypes.c_int64(end), ctypes.c_int64(reserve)
         failed = _FALLOCATE is not None and _FALLOCATE(self.fileno(), _KEEP_SIZE, *span)
         if failed and ctypes.get_errno() in (errno.ENOSPC, errno.EDQUOT):
             return None
         return (reserve or RESERVE) // 64
+
+    def pad(self, length: int) -> None:
+        """Let at least ``length`` zeros follow the data. Later writes replace them, and so do not
+        change the size of the file, whose flush then need not commit the file system's journal."""
+        padded_size = self.tell() + length
+        if padded_size > self.size:
+            super().truncate(padded_size)
+
+    def truncate(self, size: int | None = None, /) -> int:
+        """Shorten the file, and append at its new end from now on."""
+        return self.seek(super().truncate(size))
 
     def write_back(self) -> None:
         """Ask the kernel to start writing the file's dirty pages, so that ``sync`` is short.
@@ -119,7 +137,7 @@ class DiskHandle(io.FileIO):
 
     def sync(self) -> None:
         """Flush the file. After a failure, any unflushed data may be missing from the disk."""
-        flush_to_disk(self.fileno())
+        flush_to_disk(self.fileno(), with_times=False)
 
 
 class DiskFiles:
@@ -419,6 +437,9 @@ class MemoryHandle:
 
     def reserve(self, was_full: bool) -> int | None:
         return 0
+
+    def pad(self, length: int) -> None:
+        pass
 
     def truncate(self, size: int) -> None:
         del self._data[size:]

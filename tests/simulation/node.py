@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
 
 from twisted.internet.defer import Deferred, execute
@@ -30,6 +31,7 @@ from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.server.copies import may_share_prefix
+from nuntwist.server.data_loading import accept_loss, accept_torn_write
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, Replicas, SharedLogReplicas, World
 from nuntwist.storage.data_directory import replace_durably
@@ -271,6 +273,11 @@ class SimulatedNode:
     def _make_node(self, identity: NodeIdentity) -> None:
         process = self.process
         state_file.clean_up(self.disk)
+        names = random.Random(self.node_id * 1_000_000 + self.lives)
+        # Seed these random bytes differently at each start, because a linked database derives from
+        # them the id that marks its writes, and that id must not repeat.
+        secrets = random.Random(f"secrets {self.place} {self.lives}")
+        storage = DiskStorage(self.disk, self._in_thread, self._bucket_copy(identity), rng=names)
         self._observed = _ObservedOplog(
             self.disk,
             self.node_id,
@@ -278,15 +285,12 @@ class SimulatedNode:
             self._config.max_oplog_bytes,
             self._config.durability,
             lambda reason: self.on_log_failed(),
+            accept_torn_write=partial(accept_torn_write, identity, storage),
+            accept_loss=partial(accept_loss, identity),
         )
         oplog: IOplog = self._observed
-        names = random.Random(self.node_id * 1_000_000 + self.lives)
-        # Seed these random bytes differently at each start, because a linked database derives from
-        # them the id that marks its writes, and that id must not repeat.
-        secrets = random.Random(f"secrets {self.place} {self.lives}")
-        storage = DiskStorage(self.disk, self._in_thread, self._bucket_copy(identity), rng=names)
-        oplog.open()
         storage.open()
+        oplog.open()
         started = int(self.wall() * 1000.0)
         self.oplog = oplog
         self.node = Node(
@@ -324,13 +328,14 @@ class SimulatedNode:
             self.shared = shared.member
 
     def crash(self, power_lost: bool = False) -> None:
-        """Kill the process. With ``power_lost``, data that was not flushed is lost too."""
+        """Kill the process. With ``power_lost``, random unflushed sectors are lost too."""
         self.running = self.stopping = False
         self._boots += power_lost
         self.process.end()
         self._network.close_connections(self.place)
+        sectors = random.Random(f"sectors {self.node_id} {self.lives}")
         for files in (self.identity_files, self.disk):
-            files.restart(power_lost=power_lost)
+            files.restart(power_lost=power_lost, rng=sectors)
 
     def copy_files(self) -> None:
         """Make a backup copy of the node's files."""

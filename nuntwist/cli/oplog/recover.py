@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
@@ -15,7 +16,8 @@ from nuntwist.cli.archive_files import STANDARD, reading, writing
 from nuntwist.cli.oplog.common import moment, open_directory, time_text
 from nuntwist.cli.output import CliError, interruptible, progress, remark, say, shown
 from nuntwist.cli.usage import refuse_unused
-from nuntwist.errors import CorruptData, counted
+from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
+from nuntwist.errors import CorruptData, StartError, counted
 from nuntwist.storage.backups.format import ArchiveReader, Piece
 from nuntwist.storage.backups.point_in_time import PointInTime, Unreachable
 from nuntwist.storage.oplog.inspect import Moment, read_batches, segments_from
@@ -43,13 +45,14 @@ def recover(until: Moment, backup: str | None, trust_backup: bool, force: bool, 
     with interruptible("Interrupted; nothing was changed."), writing(file, force) as write:
         with open_directory() as files:
             state = _rebuild(files, until, backup, trust_backup)
+            is_standalone = _is_standalone(files)
         archive = state.archive()
         while piece := archive.read():
             write(piece)
     databases = counted(len(archive.head.databases), "database")
     report = remark if file == STANDARD else say
     report(f"recovered {databases} as of {_place(state.index, state.stamp)}")
-    for warning in _warnings(state):
+    for warning in _warnings(state, is_standalone):
         remark(warning)
 
 
@@ -102,10 +105,20 @@ def _reach(files: Files, start: tuple[int, int] | None) -> str:
     return "The log has no entries that can be read."
 
 
-def _warnings(state: PointInTime) -> Iterator[str]:
+def _is_standalone(files: Files) -> bool:
+    """Whether the node is known to run alone, so that all entries in its log are committed."""
+    if FILE_NAME not in files.names():
+        return False
+    try:
+        return not NodeIdentity(files, random.SystemRandom()).hard_state.is_replicated
+    except StartError:
+        return False
+
+
+def _warnings(state: PointInTime, is_standalone: bool) -> Iterator[str]:
     if state.is_at_end:
         yield "The log has no entry after --until, so this is the latest state of this node."
-    if state.committed < state.index:
+    if state.committed < state.index and not is_standalone:
         yield (
             f"The log does not show that entries {state.committed + 1} to {state.index} were"
             " committed. They are included; if this node was cut off from its replica set, use the"

@@ -60,7 +60,7 @@ def check_allowed(files: Files, damaged: Sequence[SnapshotReport], names: Collec
     """
     if FILE_NAME in files.names():
         state = NodeIdentity(files, random.SystemRandom()).hard_state
-        if state.formed or state.shared or state.reader:
+        if state.is_replicated:
             # Refuse on a member of a replica set. Its log would still match that of the other
             # nodes, so they would consider it up to date, and never send it the discarded database.
             raise CliError(

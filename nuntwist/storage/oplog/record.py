@@ -11,6 +11,7 @@ optional fields: this release writes none, and skips any that it reads.
 
 from __future__ import annotations
 
+import re
 import struct
 import zlib
 from collections.abc import Iterator, Sequence
@@ -20,7 +21,7 @@ from typing import BinaryIO, Final, NamedTuple
 from nuntwist.base.log_entry import INDEX, PUBLISH, REMOVE, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.interfaces import Received
-from nuntwist.storage.oplog.torn_writes import SECTOR, TornWrite, is_torn, only_zeros_follow
+from nuntwist.storage.oplog.torn_writes import TornWrite, is_torn
 
 FORMAT: Final = 2
 HEAD_SIZE: Final = 60
@@ -40,6 +41,9 @@ _ENTRY_READ = struct.Struct("<IIIQQq")
 """The layout of ``_ENTRY`` for decoding. It reads the kind, flags and reserved bytes as one number,
 so that one comparison checks all three."""
 _FIELDS = struct.Struct("<H")
+_MAYBE_HEADER = re.compile(rb"(?=.{12}%c\0{3}.{44})" % FORMAT, re.DOTALL)
+"""Matches where the format, flags and reserved bytes of a whole header would be right."""
+_SEARCHED_AT_ONCE: Final = 1 << 20
 _pack_entry = _ENTRY.pack
 _pack_head = _CHECKED.pack
 _unpack_head = struct.Struct("<IIIBBHIQQQQQ").unpack_from
@@ -119,30 +123,28 @@ def encode(epoch: Epoch, node: int, entries: Sequence[LogEntry], committed: int 
     return b"".join((_WORD.pack(_crc(checked)), checked, body))
 
 
-def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
+def records(file: BinaryIO, name: str, size: int, end: int | None = None) -> Iterator[Record]:
     """Yield the complete records of a file, from its current offset up to a torn tail.
 
-    A *torn tail* is what a crash leaves at the end of a log: an incomplete record, or only zeros,
-    which some file systems leave after a power loss. Anything else that fails a check is
-    corruption.
+    A *torn tail* is what a crash leaves at the end of a log: a record within which the file ends.
 
     :param name: the name of the file, for errors.
     :param size: the size of the file, in bytes; what is appended later is ignored.
-    :raise TornWrite: if only some sectors of the last record are zeros.
-    :raise CorruptData: at the first damaged record.
+    :param end: the offset from which the file has only zeros, if it may be padded. Records that are
+        written into the padding later are ignored too.
+    :raise TornWrite: at a record of which a part is zeros.
+    :raise CorruptData: at a record with other damage.
     """
     read = file.read
     offset = file.tell()
-    while offset + HEAD_SIZE <= size and len(data := read(HEAD_SIZE)) == HEAD_SIZE:
+    end = size if end is None else end
+    stop = min(end, size - HEAD_SIZE + 1)
+    while offset < stop and len(data := read(HEAD_SIZE)) == HEAD_SIZE:
         fields = _unpack_head(data)
         checksum, body_checksum, length, form, flags, reserved, entry_count, first = fields[:8]
         if checksum != _crc(data[4:]):
-            if only_zeros_follow(file):
-                if not any(data):
-                    return
-                next_sector = data[-offset % SECTOR :]
-                if next_sector and not any(next_sector):
-                    raise TornWrite(name, offset)
+            if is_torn(data, offset, end, checksum, unchecked=_WORD.size):
+                raise TornWrite(name, offset)
             raise CorruptData(name, offset, "the head of a record does not match its checksum")
         if form != FORMAT or flags or reserved:
             reason = f"format {form}.{flags}.{reserved} is not known, a newer release wrote it"
@@ -153,13 +155,26 @@ def records(file: BinaryIO, name: str, size: int) -> Iterator[Record]:
             return
         body = read(length)
         if _crc(body) != body_checksum:
-            if only_zeros_follow(file) and is_torn(body, offset + HEAD_SIZE, body_checksum):
+            if is_torn(body, offset + HEAD_SIZE, end, body_checksum):
                 raise TornWrite(name, offset)
             raise CorruptData(name, offset, "a record does not match its checksum")
         # Bypass the constructor Head(...), which is three times slower. That matters because the
         # log of a lightly loaded node has many tiny records.
         yield _new(RecordHeader, fields), body, offset
         offset += HEAD_SIZE + length
+
+
+def find_headers(file: BinaryIO, start: int, end: int) -> Iterator[RecordHeader]:
+    """Search a part of a file for intact headers. Behind a damaged record, it is not known where
+    the next one begins."""
+    for piece_start in range(start, end, _SEARCHED_AT_ONCE):
+        file.seek(piece_start)
+        piece = file.read(min(_SEARCHED_AT_ONCE, end - piece_start) + HEAD_SIZE - 1)
+        for match in _MAYBE_HEADER.finditer(piece):
+            data = piece[match.start() : match.start() + HEAD_SIZE]
+            header = _new(RecordHeader, _unpack_head(data))
+            if header.checksum == _crc(data[_WORD.size :]):
+                yield header
 
 
 def split(data: bytes, name: str) -> list[Received]:

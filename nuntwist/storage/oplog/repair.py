@@ -39,6 +39,7 @@ from nuntwist.storage.oplog.segment import (
     segment_name,
     write_base,
 )
+from nuntwist.storage.oplog.torn_writes import TornWrite
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +113,9 @@ def plan(files: Files, held: Held = NOTHING) -> RepairPlan:
 
 def _plan_segments(files: Files, held: Held) -> RepairPlan:
     reports = list(segment_reports(files))
+    if reports and (active := reports[-1]).has_torn_write and active.damage is None:
+        # A node may know that the record had been flushed, and then does not remove it itself.
+        active.damage = TornWrite(active.name, active.size)
     cuts = []
     wrong_base = damage_of_base(files)
     if wrong_base is not None:

@@ -2,7 +2,8 @@
 
 A segment consists of a header (magic and format version) followed by records. Each batch is
 appended with a single ``write``. The file name contains the log index of the segment's first entry.
-The last segment is *active*; all others are flushed, closed and read-only.
+The last segment is *active*; all others are flushed, closed and read-only. Only the active segment
+may end with *padding*: zeros into which the next records are written.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from typing import BinaryIO
 from zlib import crc32
 
 from twisted.logger import Logger
@@ -20,9 +22,9 @@ from nuntwist.base.file_access import Files, Handle
 from nuntwist.base.log_entry import STAMP, START, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import pieces_of, write_all, write_durably
-from nuntwist.storage.oplog.flushed_index import forget_flushed
-from nuntwist.storage.oplog.record import HEAD_SIZE, Record, decode, records
-from nuntwist.storage.oplog.torn_writes import TornWrite, only_zeros_follow
+from nuntwist.storage.oplog.flushed_index import forget_flushed, read_flushed
+from nuntwist.storage.oplog.record import HEAD_SIZE, Record, decode, find_headers, records
+from nuntwist.storage.oplog.torn_writes import FLUSHED_ZEROS, TornWrite, end_of_data
 
 SEGMENT_HEAD = b"NUNLOG\r\n\x01\x00\x00\x00\x00\x00\x00\x00"
 """The magic, then the format version in 8 bytes. The CRLF reveals a copy made in text mode."""
@@ -57,7 +59,8 @@ class Segment:
     :ivar size: the bytes of the file header and of all complete records.
     :ivar handle: open for appending while the segment is active.
     :ivar next_indexed: the offset from which the next record is added to the sparse index.
-    :ivar torn: the length of the incomplete last record (torn tail) that ``scan`` has found.
+    :ivar torn: the length of the torn tail or torn write that ``scan`` has found, without padding.
+    :ivar has_torn_write: whether ``scan`` has ended at a torn write.
     :ivar committed: the commit index in the last record that ``scan`` has found; 0 for none.
     :ivar epochs: the epochs that ``scan`` has found, each with its first log index.
     """
@@ -68,6 +71,7 @@ class Segment:
         self.last = first - 1
         self.size = 0
         self.torn = 0
+        self.has_torn_write = False
         self.committed = 0
         self.handle: Handle | None = None
         self.epochs: list[tuple[Epoch, int]] = []
@@ -87,41 +91,72 @@ class Segment:
 
         :param is_last: whether this is the last segment, in which an incomplete last record is the
             result of a crash, and not corruption.
+        :raise TornWrite: if the last segment has a torn write that seems to have been flushed.
         """
-        name = self.name
+        # Read this first, because a running node advances it.
+        flushed = read_flushed(self._files) if is_last and self.first else 0
         size = self._files.size(self.name)
-        epoch = None
-        with self._files.open_read(name) as file:
-            begin = file.read(len(SEGMENT_HEAD))
-            if size > HEAD_SIZE and not any(begin) and only_zeros_follow(file):
-                raise TornWrite(name, 0)
-            if self._has_head(begin, size):
-                self.size = len(SEGMENT_HEAD)
-            for record in records(file, name, size):
-                head, _, offset = record
-                first = head.first
-                wanted = self.last + 1
-                if wanted and first != wanted:
-                    raise CorruptData(name, offset, f"expected index {wanted}, but found {first}")
-                yield record
-                self.last = first + head.entry_count - 1
-                self.committed = head.committed
-                self.size = offset + HEAD_SIZE + head.length
-                if offset >= self.next_indexed:
-                    self.index_record(first, offset)
-                if head[8:10] != epoch:
-                    epoch = head[8:10]
-                    self.epochs.append((head.epoch, first))
-        if self.size < size and not is_last:
+        with self._files.open_read(self.name) as file:
+            end = end_of_data(file, size) if is_last else size
+            file.seek(0)
+            try:
+                yield from self._scan_records(file, size, end)
+            except TornWrite:
+                if not is_last:
+                    raise CorruptData(self.name, self.size, FLUSHED_ZEROS) from None
+                self.has_torn_write = True
+            self.torn = max(0, end - self.size)
+            if self.has_torn_write:
+                self._check_unflushed(file, end, flushed)
+        if self.torn and not is_last:
             reason = "it ends within a record, and another segment follows"
-            raise CorruptData(name, self.size, reason)
-        self.torn = size - self.size
+            raise CorruptData(self.name, self.size, reason)
 
-    def _has_head(self, begin: bytes, size: int) -> bool:
+    def _scan_records(self, file: BinaryIO, size: int, end: int) -> Iterator[Record]:
+        name = self.name
+        epoch = None
+        begin = file.read(len(SEGMENT_HEAD))
+        if end > len(SEGMENT_HEAD) and not any(begin):
+            raise TornWrite(name, 0)
+        if self._has_head(begin, end):
+            self.size = len(SEGMENT_HEAD)
+        for record in records(file, name, size, end):
+            head, _, offset = record
+            first = head.first
+            wanted = self.last + 1
+            if wanted and first != wanted:
+                raise CorruptData(name, offset, f"expected index {wanted}, but found {first}")
+            yield record
+            self.last = first + head.entry_count - 1
+            self.committed = head.committed
+            self.size = offset + HEAD_SIZE + head.length
+            if offset >= self.next_indexed:
+                self.index_record(first, offset)
+            if head[8:10] != epoch:
+                epoch = head[8:10]
+                self.epochs.append((head.epoch, first))
+
+    def _check_unflushed(self, file: BinaryIO, end: int, flushed: int) -> None:
+        """Look for evidence that a torn write is damage to a record that had been flushed.
+
+        :param flushed: the log index in ``oplog.flushed``, which may be old after a power cut.
+        :raise CorruptData: if that file shows it, and further records follow.
+        :raise TornWrite: if only that file or the commit index of a later record shows it.
+        """
+        for header in find_headers(file, self.size + 1, end):
+            if header.first > self.last + 1:
+                if self.last < flushed:
+                    raise CorruptData(self.name, self.size, FLUSHED_ZEROS)
+                if self.last < header.committed:
+                    raise TornWrite(self.name, self.size, header.committed)
+        if self.last < flushed:
+            raise TornWrite(self.name, self.size, flushed)
+
+    def _has_head(self, begin: bytes, end: int) -> bool:
         """Check the file header. Return False if a crash has left it incomplete."""
         if begin == SEGMENT_HEAD:
             return True
-        if size <= len(SEGMENT_HEAD) and (SEGMENT_HEAD.startswith(begin) or not any(begin)):
+        if end <= len(SEGMENT_HEAD) and SEGMENT_HEAD.startswith(begin.rstrip(b"\0")):
             return False
         if begin.startswith(_MAGIC):
             raise CorruptData(self.name, len(_MAGIC), "a newer release wrote it, or it is damaged")
@@ -191,14 +226,18 @@ class Segment:
         """Open the file for appending. Create it if needed, and truncate it to ``size``."""
         self.handle = self.handle or self._files.append_to(self.name)
         try:
-            if self.handle.size > self.size:
-                self.handle.truncate(self.size)
+            self.trim()
             if self.size == 0:
                 write_all(self.handle, SEGMENT_HEAD)
                 self.size = len(SEGMENT_HEAD)
         except OSError:
             self.close()
             raise
+
+    def trim(self) -> None:
+        """Remove whatever follows the records of the active segment, such as its padding."""
+        if self.handle is not None and self.handle.size > self.size:
+            self.handle.truncate(self.size)
 
     def cut(self, index: int, offset: int) -> None:
         """Remove all entries after a log index, make the segment active, and flush it.

@@ -1,8 +1,9 @@
-"""Recognises the end of a log that a power cut has left with zeroed sectors.
+"""Recognises the part of a log that a crash or a power cut has left half written.
 
-A file system may store the new length of a file before its new content, and missing sectors then
-read as zeros. As in the log of etcd, a record that fails its checksum counts as a *torn write* if
-its part of some sector is all zeros. Unlike there, nothing but zeros may follow the record.
+Sectors that have not reached the disk read as zeros: the segment is padded with zeros, or the file
+system has stored its new length before its new content. The disk may have stored them in any order,
+so intact data may follow. As in the log of etcd, a record that fails its checksum counts as a *torn
+write* if its part of some sector is all zeros. So does a record within which the data ends.
 """
 
 from __future__ import annotations
@@ -14,46 +15,58 @@ from typing import BinaryIO, Final
 from nuntwist.errors import CorruptData
 
 SECTOR: Final = 512
+FLUSHED_ZEROS: Final = "a part that had been flushed is zeros"
 MAX_SEARCHED: Final = 128 << 10
 """The largest record that is searched for a changed bit. The search is slow, and in a much larger
 record it would find a bit by chance."""
-_HEADER_TAIL_BYTES: Final = 16
-"""A record's header ends with two numbers whose high bytes are often zeros. A zeroed sector that
-begins there leaves the header intact, and shows only in the body."""
+_PIECE: Final = 1 << 12
+_ZEROS: Final = bytes(_PIECE)
 _POLYNOMIAL: Final = 0xEDB88320
 
 
 class TornWrite(CorruptData):
-    """A file ends with zeroed sectors. That is damage only if they had been flushed."""
+    """Zeros have replaced a part of a record. That is damage only if the record had been flushed.
 
-    def __init__(self, path: str, offset: int) -> None:
-        super().__init__(path, offset, "its end has sectors of zeros, as after a power cut")
+    :ivar flushed: a log index that is known to have been flushed; 0 if there is none.
+    """
+
+    def __init__(self, path: str, offset: int, flushed: int = 0) -> None:
+        may_be_torn = "a record has sectors of zeros, as after a power cut"
+        super().__init__(path, offset, FLUSHED_ZEROS if flushed else may_be_torn)
+        self.flushed = flushed
 
 
-def only_zeros_follow(file: BinaryIO) -> bool:
-    """Whether the rest of a file is empty or all zeros."""
-    return not any(piece.strip(b"\0") for piece in iter(lambda: file.read(1 << 16), b""))
+def end_of_data(file: BinaryIO, size: int) -> int:
+    """Return the offset from which a file of ``size`` bytes has only zeros."""
+    for start in reversed(range(0, size, _PIECE)):
+        file.seek(start)
+        piece = file.read(min(_PIECE, size - start))
+        if not _ZEROS.startswith(piece):
+            return start + len(piece.rstrip(b"\0"))
+    return 0
 
 
-def is_torn(data: bytes, offset: int, checksum: int) -> bool:
-    """Whether zeroed sectors explain why ``data`` does not have its checksum.
+def is_torn(data: bytes, offset: int, end: int, checksum: int, unchecked: int = 0) -> bool:
+    """Whether zeros explain why ``data`` does not have its checksum.
 
     :param offset: where ``data`` begins in its file.
+    :param end: the offset from which the file has only zeros.
+    :param unchecked: how many bytes at the start of ``data`` the checksum does not cover.
     """
-    zeroed = list(_zeroed_sectors(data, offset))
+    zeroed = list(_zeroed_parts(data, offset, end))
     if not zeroed:
         return False
     # The zeros may be part of an intact value, while a bit has changed elsewhere.
-    changed = _byte_with_changed_bit(data, checksum)
-    return changed is None or any(changed in sector for sector in zeroed)
+    changed = _byte_with_changed_bit(data[unchecked:], checksum)
+    return changed is None or any(unchecked + changed in part for part in zeroed)
 
 
-def _zeroed_sectors(data: bytes, offset: int) -> Iterator[range]:
-    into_sector = offset % SECTOR
-    first = -into_sector if into_sector <= _HEADER_TAIL_BYTES else SECTOR - into_sector
-    for start in range(first, len(data), SECTOR):
+def _zeroed_parts(data: bytes, offset: int, end: int) -> Iterator[range]:
+    for start in range(-(offset % SECTOR), len(data), SECTOR):
         if not any(data[max(start, 0) : start + SECTOR]):
             yield range(start, start + SECTOR)
+    if end < offset + len(data):
+        yield range(end - offset, len(data))
 
 
 def _byte_with_changed_bit(data: bytes, checksum: int) -> int | None:

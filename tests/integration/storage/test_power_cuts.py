@@ -68,7 +68,6 @@ class PoweredMachine:
             NUN_USER="admin",
             NUN_PWD="a-long-password",
             NUN_DBS_DIR=str(self.data),
-            NUN_DURABILITY="disk",
             ACCOUNTS_ORIGIN=ORIGIN,
             ACCOUNTS_MAIL=f"smtp://{mail}",
         )
@@ -174,7 +173,7 @@ def cut_during_a_restore(machine: PoweredMachine, ann: Visitor, backup: Path) ->
         size = 0
         for segment in machine.data.glob("oplog-*.seg"):
             with suppress(FileNotFoundError):
-                size += segment.stat().st_size
+                size += len(segment.read_bytes().rstrip(b"\0"))
         return size
 
     ann.photo(upload="sunset")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
@@ -48,14 +49,14 @@ class FaultyFiles(SimulatedFiles):
                 raise OSError(number, os.strerror(number))
         super().step(operation)
 
-    def mark_synced(self, data: bytearray) -> None:
+    def mark_synced(self, data: bytearray, length: int) -> None:
         """Mark a file as durable, unless this or an earlier fsync of the file has failed."""
         if self._lying:
             self._lying = False
             self._lies.add(id(data))
             raise OSError(errno.EIO, os.strerror(errno.EIO))
         if id(data) not in self._lies:
-            super().mark_synced(data)
+            super().mark_synced(data, length)
 
     def sync_names(self) -> None:
         """Sync the directory. The call can fail, but this fake never loses directory entries."""
@@ -68,14 +69,14 @@ class FaultyFiles(SimulatedFiles):
         self._lies.discard(id(self.contents.get(name)))
         super()._forget(name)
 
-    def restart(self, *, power_lost: bool = False) -> None:
+    def restart(self, *, power_lost: bool = False, rng: random.Random | None = None) -> None:
         """Simulate a process restart, which clears all planned faults.
 
         After a failed fsync, later fsyncs of that file persist nothing, even across the restart.
         That fault is cleared too after a power loss, or if the node could not write its
         ``UNFLUSHED`` marker file, because without the marker it cannot know about the failure.
         """
-        super().restart(power_lost=power_lost)
+        super().restart(power_lost=power_lost, rng=rng)
         self.faults.clear()
         self._lying = False
         if power_lost or UNFLUSHED not in self.contents:

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 from typing import BinaryIO, Final
 
 from nuntwist.base.file_access import Handle
 from nuntwist.storage.data_directory import MemoryFiles, MemoryHandle, write_durably
+from nuntwist.storage.oplog.torn_writes import SECTOR
 
 IN_MEMORY_RESERVE: Final = 1 << 16
 """The number of bytes that the log preallocates in a :class:`SimulatedFiles`."""
+IN_MEMORY_PADDING: Final = 4_096
+"""A padded file has between this many zeros and twice as many."""
 
 
 class Stopped(Exception):
@@ -26,6 +30,12 @@ class SimulatedHandle(MemoryHandle):
     def __init__(self, files: SimulatedFiles, name: str) -> None:
         super().__init__(files.contents.setdefault(name, bytearray()))
         self._files = files
+        self._end = len(self._data)
+
+    def _put(self, data: bytes) -> int:
+        self._data[self._end : self._end + len(data)] = data
+        self._end += len(data)
+        return len(data)
 
     def write(self, data: bytes) -> int:
         files = self._files
@@ -33,7 +43,7 @@ class SimulatedHandle(MemoryHandle):
             files.step("write")
         except Stopped:
             if files.steps - 1 == files.stop_at:
-                self._data += data[: len(data) // 2]
+                self._put(data[: len(data) // 2])
             raise
         taken = len(data) if files.at_most is None else min(len(data), files.at_most)
         reserved = files.reserved.get(id(self._data), 0)
@@ -44,7 +54,7 @@ class SimulatedHandle(MemoryHandle):
             files.room -= max(0, taken - reserved)
         if reserved:
             files.reserved[id(self._data)] = max(0, reserved - taken)
-        return super().write(data[:taken])
+        return self._put(data[:taken])
 
     def reserve(self, was_full: bool) -> int | None:
         files = self._files
@@ -56,17 +66,25 @@ class SimulatedHandle(MemoryHandle):
         files.reserved[id(self._data)] = IN_MEMORY_RESERVE
         return 0
 
+    def pad(self, length: int) -> None:
+        if len(self._data) < self._end + IN_MEMORY_PADDING:
+            self._data += bytes(self._end + 2 * IN_MEMORY_PADDING - len(self._data))
+        # In this simulation, the new size is durable at once, which exposes the most sectors.
+        self._files.padded[id(self._data)] = len(self._data)
+
     def truncate(self, size: int) -> None:
         self._files.step("truncate")
+        del self._data[max(size, self._end) :]
         self._files.free(self._data, size)
         super().truncate(size)
+        self._end = size
         # In this simulation, a truncation is durable without a flush.
         synced = self._files.synced
         synced[id(self._data)] = min(synced.get(id(self._data), 0), size)
 
     def sync(self) -> None:
         self._files.step("sync")
-        self._files.mark_synced(self._data)
+        self._files.mark_synced(self._data, self._end)
 
 
 class SimulatedFiles(MemoryFiles):
@@ -84,6 +102,7 @@ class SimulatedFiles(MemoryFiles):
     :ivar synced: how many bytes of each file survive a power loss. The key is the ``id`` of the
         file's buffer, which a rename does not change.
     :ivar reserved: the bytes preallocated past the end of each file, with the same key.
+    :ivar padded: the size that each padded file has at least after a power loss, with the same key.
     """
 
     def __init__(self) -> None:
@@ -97,6 +116,7 @@ class SimulatedFiles(MemoryFiles):
         self.stop_at: int | None = None
         self.synced: dict[int, int] = {}
         self.reserved: dict[int, int] = {}
+        self.padded: dict[int, int] = {}
 
     def step(self, call: str) -> None:
         """Count a modifying call, and inject the failure that is configured for it.
@@ -110,24 +130,34 @@ class SimulatedFiles(MemoryFiles):
         if self.stop_at is not None and self.steps > self.stop_at:
             raise Stopped
 
-    def mark_synced(self, data: bytearray) -> None:
-        """Mark the current content of a file as durable."""
-        self.synced[id(data)] = len(data)
+    def mark_synced(self, data: bytearray, length: int) -> None:
+        """Mark the first ``length`` bytes of a file as durable."""
+        self.synced[id(data)] = length
 
     def free(self, data: bytearray, size: int) -> None:
         """Return the space that a file occupies beyond ``size`` bytes to the simulated disk."""
         reserved = self.reserved.pop(id(data), 0)
+        self.padded.pop(id(data), None)
         if self.room is not None:
             self.room += len(data) + reserved - size
 
-    def restart(self, *, power_lost: bool = False) -> None:
-        """Simulate a restart of the process. A power loss also discards all unflushed data."""
+    def restart(self, *, power_lost: bool = False, rng: random.Random | None = None) -> None:
+        """Simulate a restart of the process. A power loss also discards all unflushed data.
+
+        :param rng: chooses unflushed sectors of padded files that survive the power loss.
+        """
         self.stop_at = None
         self.failing.clear()
         self.unlock()
-        if power_lost:
-            for data in self.contents.values():
-                del data[self.synced.get(id(data), 0) :]
+        if not power_lost:
+            return
+        for data in self.contents.values():
+            synced = self.synced.get(id(data), 0)
+            del data[max(synced, self.padded.get(id(data), 0)) :]
+            for sector in range(synced - synced % SECTOR, len(data), SECTOR):
+                lost = slice(max(sector, synced), sector + SECTOR)
+                if rng is None or not any(data[lost]) or rng.random() < 0.5:
+                    data[lost] = bytes(len(data[lost]))
 
     def copy(self) -> SimulatedFiles:
         """A directory with the same files."""
@@ -160,7 +190,7 @@ class SimulatedFiles(MemoryFiles):
     def overwrite(self, name: str, data: bytes) -> None:
         """The data is durable at once, as if the kernel had written it before anything else."""
         super().overwrite(name, data)
-        self.mark_synced(self.contents[name])
+        self.mark_synced(self.contents[name], len(self.contents[name]))
 
     def sync_names(self) -> None:
         self.step("sync")

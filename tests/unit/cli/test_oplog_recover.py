@@ -13,6 +13,7 @@ import pytest
 from twisted.internet.defer import execute
 
 from nuntwist.base.log_entry import SET, Epoch
+from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.storage.backups.format import ArchiveReader, archive_of
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
@@ -216,6 +217,10 @@ def test_entries_that_may_be_uncommitted_are_named(run: Run, node: MemoryNode) -
         node.oplog.append(Epoch(9, 9), [entry], committed=index - 1)
     assert recover(run, last + 1).err == ""
     assert f"entries {last + 2} to {last + 2} were committed" in recover(run, last + 2).err
+    identity = NodeIdentity(DiskFiles("dbs"), random.Random(1))
+    assert "committed" not in recover(run, last + 2).err
+    identity.save(formed=7)
+    assert "committed" in recover(run, last + 2).err
 
 
 def test_dump_filters_by_database_pattern_and_time(run: Run, node: MemoryNode) -> None:

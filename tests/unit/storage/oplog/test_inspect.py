@@ -115,28 +115,26 @@ def test_an_incomplete_last_record_is_reported_as_torn_and_not_as_damage() -> No
     for cut in range(remaining, size):
         files = three()
         del files.contents[THREE][cut:]
+        # Zeros at the end of the file count as padding.
+        torn_bytes = len(files.contents[THREE][remaining:].rstrip(b"\0"))
         report = list(segment_reports(files))[-1]
-        assert (report.last, report.size, report.torn, report.damage) == (
-            8,
-            remaining,
-            cut - remaining,
-            None,
-        )
+        assert (report.last, report.size, report.damage) == (8, remaining, None)
+        assert report.torn == torn_bytes
         assert plan(files).cuts == ()
         given = list(read_entries(files))
         if cut > remaining:
             torn = given.pop()
             assert isinstance(torn, Segment)
-            assert (torn.name, torn.torn) == (THREE, cut - remaining)
+            assert (torn.name, torn.torn) == (THREE, torn_bytes)
         assert [one.entry for one in given if isinstance(one, Logged)] == run(1, 8)
 
 
-@pytest.mark.parametrize("begin", [b"", SEGMENT_HEAD[:7], bytes(16)])
-def test_a_torn_header_of_the_last_segment_is_not_damage(begin: bytes) -> None:
+@pytest.mark.parametrize(("begin", "torn"), [(b"", 0), (SEGMENT_HEAD[:7], 7), (bytes(16), 0)])
+def test_a_torn_header_of_the_last_segment_is_not_damage(begin: bytes, torn: int) -> None:
     files = three()
     put(files, segment_name(10), begin)
     report = list(segment_reports(files))[-1]
-    assert (report.entry_count, report.torn, report.damage) == (0, len(begin), None)
+    assert (report.entry_count, report.torn, report.damage) == (0, torn, None)
     assert all_of(opened(files)) == run(1, 9)
 
 

@@ -21,6 +21,7 @@ from nuntwist.storage.oplog.flushed_index import FLUSHED, forget_flushed
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
+from nuntwist.storage.oplog.torn_writes import SECTOR
 from nuntwist.testing.conformance.oplog import OplogConformance
 from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, run
 from tests.support.cases import bits
@@ -161,9 +162,8 @@ def test_a_tail_torn_at_any_byte_is_truncated_with_a_warning(
         assert all_of(log) == run(1, 4), size
         assert (log.count, log.size, log.last) == (4, remaining, Position(EPOCH, 4))
         assert files.contents[NAME] == whole[:remaining]
-        assert [event["lost"] for event in warnings] == (
-            [size - remaining] if size > remaining else []
-        )
+        lost = len(whole[remaining:size].rstrip(b"\0"))
+        assert [event["lost"] for event in warnings] == ([lost] if lost else [])
         log.append(LATER, run(5, 1))
         assert all_of(opened(files)) == run(1, 5)
     files.contents[NAME][:] = whole
@@ -172,7 +172,7 @@ def test_a_tail_torn_at_any_byte_is_truncated_with_a_warning(
 
 def test_a_segment_with_a_torn_header_opens_as_an_empty_log(files: SimulatedFiles) -> None:
     for size in range(len(SEGMENT_HEAD) + 1):
-        for begin in (SEGMENT_HEAD[:size], bytes(size)):
+        for begin in (SEGMENT_HEAD[:size], bytes(size), bytes(size * SECTOR)):
             forget_flushed(files)
             files.contents[NAME] = bytearray(begin)
             log = opened(files)
@@ -182,22 +182,22 @@ def test_a_segment_with_a_torn_header_opens_as_an_empty_log(files: SimulatedFile
 
 
 @pytest.mark.parametrize("size", [1, 59, 60, 61, 4096, 200_000])
-def test_zeros_at_the_end_are_a_torn_tail(
+def test_zeros_at_the_end_are_padding(
     files: SimulatedFiles, warnings: list[LogEvent], size: int
 ) -> None:
     whole = fill(files)
     files.contents[NAME] += bytes(size)
     assert all_of(opened(files)) == run(1, 6)
     assert files.contents[NAME] == whole
-    assert [event["lost"] for event in warnings] == [size]
+    assert not warnings
 
 
-def test_zeros_that_are_followed_by_data_count_as_damage(files: SimulatedFiles) -> None:
+def test_data_behind_zeros_is_set_aside(files: SimulatedFiles, warnings: list[LogEvent]) -> None:
     whole = fill(files)
     files.contents[NAME] += bytes(500) + b"x"
-    with pytest.raises(CorruptData) as caught:
-        opened(files)
-    assert caught.value.offset == len(whole)
+    assert all_of(opened(files)) == run(1, 6)
+    assert files.contents[f"{NAME}.cut-{len(whole)}"] == bytes(500) + b"x"
+    assert [event["lost"] for event in warnings] == [501]
 
 
 def test_a_crash_at_any_step_keeps_exactly_the_acknowledged_entries(files: SimulatedFiles) -> None:
@@ -258,9 +258,7 @@ def test_damage_that_appears_after_opening_is_detected_on_reading(files: Simulat
         all_of(log)
 
 
-@pytest.mark.parametrize(
-    "begin", [b"something else entirely", b"NUNLOG\n" + bytes(9), b"x", bytes(17)]
-)
+@pytest.mark.parametrize("begin", [b"something else entirely", b"NUNLOG\n" + bytes(9), b"x"])
 def test_a_file_that_is_not_a_segment_is_refused_and_left_unchanged(
     files: SimulatedFiles, begin: bytes
 ) -> None:

@@ -55,7 +55,7 @@ def test_a_log_that_is_zeroed_from_any_sector_boundary_keeps_the_records_before_
             assert log.last.index == sum(end <= boundary for end in ends)
             kept = log.size if boundary else 0
             if any(torn[kept:]):
-                assert files.contents[f"{NAME}.cut-{kept}"] == torn[kept:]
+                assert files.contents[f"{NAME}.cut-{kept}"] == torn[kept:].rstrip(b"\0")
             log.append(EPOCH, run(log.last.index + 1, 1))
             assert opened(files).last == log.last
 
@@ -67,14 +67,11 @@ def test_a_short_record_is_torn_wherever_the_zeros_begin_in_its_header() -> None
         assert opened(files).last.index == sum(end <= SECTOR for end in ends)
 
 
-def test_a_zeroed_sector_is_accepted_only_in_the_last_record_of_the_last_segment() -> None:
-    files, _ = written(b"a", b"b" * 3_000)
-    zero(files, SECTOR, 2 * SECTOR)
-    assert opened(files).last.index == 1
-    files, _ = written(b"a", b"b" * 3_000, b"c")
-    zero(files, SECTOR, 2 * SECTOR)
-    with pytest.raises(CorruptData):
-        opened(files)
+def test_a_zeroed_sector_is_accepted_only_in_the_last_segment() -> None:
+    for values in ([b"a", b"b" * 3_000], [b"a", b"b" * 3_000, b"c"]):
+        files, _ = written(*values)
+        zero(files, SECTOR, 2 * SECTOR)
+        assert opened(files).last.index == 1
     files, _ = written(b"a", b"b" * 3_000)
     zero(files, SECTOR)
     files.contents[segment_name(3)] = bytearray(SEGMENT_HEAD)
@@ -91,15 +88,15 @@ def test_a_changed_bit_is_damage_even_in_a_value_of_zeros() -> None:
         assert list(files.names()) == [NAME]
 
 
-@pytest.mark.parametrize(("is_clean", "durability"), [(True, "os"), (False, "disk")])
+@pytest.mark.parametrize(("is_clean", "flushes"), [(True, False), (False, True)])
 def test_zeros_in_a_flushed_part_stop_the_start_until_a_repair(
-    is_clean: bool, durability: str
+    is_clean: bool, flushes: bool
 ) -> None:
     files, _ = written(b"a", b"b" * 3_000)
     torn = zero(files, SECTOR)
     identity = NodeIdentity(files, random.Random(1))
-    identity.save(formed=7, clean=is_clean, reached=2)
-    accept = partial(accept_torn_write, identity, memory_storage(), durability)
+    identity.save(formed=7, clean=is_clean, flushes=flushes, reached=2)
+    accept = partial(accept_torn_write, identity, memory_storage())
     log = FileOplog(files, 1, accept_torn_write=accept)
     with pytest.raises(CorruptData, match="had been flushed"):
         log.open()
@@ -109,13 +106,16 @@ def test_zeros_in_a_flushed_part_stop_the_start_until_a_repair(
     assert log.last.index == 1
 
 
-def test_a_member_with_a_torn_write_does_not_count_as_complete() -> None:
+@pytest.mark.parametrize(("flushed_each_write", "reached"), [(True, 1), (False, 2)])
+def test_a_member_with_a_torn_write_starts_and_does_not_count_as_complete(
+    flushed_each_write: bool, reached: int
+) -> None:
     files, _ = written(b"a", b"b" * 3_000)
     zero(files, SECTOR)
     identity = NodeIdentity(files, random.Random(1))
-    identity.save(formed=7, clean=False, reached=1)
-    accept = partial(accept_torn_write, identity, memory_storage(), "disk")
-    FileOplog(files, 1, accept_torn_write=accept).open()
+    identity.save(formed=7, clean=False, flushes=flushed_each_write, reached=reached)
+    accept = partial(accept_torn_write, identity, memory_storage())
+    FileOplog(files, 1, durability="disk", accept_torn_write=accept).open()
     assert NodeIdentity(files, random.Random(1)).hard_state.incomplete
 
 
