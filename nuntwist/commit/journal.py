@@ -30,6 +30,7 @@ from nuntwist.base.log_entry import (
     ADMIN_ID,
     BEGIN_EPOCH,
     INDEX,
+    KEY,
     NO_EPOCH,
     REMOVE,
     LogEntry,
@@ -292,6 +293,14 @@ class Journal:
         key needs the tombstone's log index to know which commit to wait for.
         """
         self._tombstones.append((database, tombstone))
+
+    def last_removal(self, database: StoredDatabase, prefix: bytes) -> int:
+        """Return the log index of the last removal of a key with a prefix, if clients may not see
+        that removal yet; otherwise 0."""
+        for removed_from, tombstone in reversed(self._tombstones):
+            if removed_from is database and tombstone[KEY].startswith(prefix):
+                return tombstone[INDEX]
+        return 0
 
     def _purge(self) -> None:
         left = []

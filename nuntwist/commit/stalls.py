@@ -183,7 +183,7 @@ class Stalls:
                 parts.append(batch.data)
                 continue
             for item in batch.parts:
-                if item.kind == "event":
+                if item.kind in ("event", "message"):
                     events.append(item)
                 elif item.kind == "parked" and item.index <= visible and not errors:
                     parts.append(item.data)

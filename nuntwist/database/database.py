@@ -86,6 +86,7 @@ SERVER_PREFIXES = (
 )
 """Prefixes of internal keys. Only the server writes them, and they have no meaning in another
 replica set."""
+_OF_ACCESS = (TOKEN_KEY, USER_PREFIX, SIGNING_KEYS, ANONYMOUS_KEY, RULES_KEY, HAD_RULES_KEY)
 
 TOMBSTONE_VERSION = -1
 """The version of a REMOVE entry. It is -1 so that a recreated key starts at version 0."""
@@ -170,6 +171,7 @@ class StoredDatabase:
     :ivar usage: its size, for the quota and the memory limit.
     :ivar scans: the point-in-time views being read, which are notified before an entry changes.
     :ivar last_index: the log index of the last change to this database.
+    :ivar access_index: the log index of the last change to its credentials, permissions or rules.
     :ivar saved_index: the log index of its last snapshot; -1 before the first.
     :ivar is_unloaded: whether its data is only on the disk, during an offline restore.
     :ivar saved_stamp: the time of that snapshot; 0 if unknown.
@@ -203,6 +205,7 @@ class StoredDatabase:
     scans: list[OpenView] = field(default_factory=list)
     usage: DatabaseUsage = field(default_factory=DatabaseUsage)
     last_index: int = 0
+    access_index: int = 0
     saved_index: int = -1
     saved_stamp: int = 0
     is_unloaded: bool = False
@@ -396,6 +399,7 @@ class StoredDatabase:
             links.update(key, None if old is None else old[VALUE], value)
             self.links = links if links.size else None
         elif key.startswith(PERMISSION_PREFIX):
+            self.access_index = max(self.access_index, entry[INDEX])
             self.permissions.pop(key[len(PERMISSION_PREFIX) :], None)
             if value is not None:
                 self.permissions[key[len(PERMISSION_PREFIX) :]] = value
@@ -413,8 +417,10 @@ class StoredDatabase:
             self.jobs.apply(entry)
         elif key.startswith(FILE_PREFIX):
             self.files.update(key, value)
-        elif key == RULES_KEY:
-            self.rules = value
+        elif key.startswith(_OF_ACCESS):
+            self.access_index = max(self.access_index, entry[INDEX])
+            if key == RULES_KEY:
+                self.rules = value
 
     def _index_responses(self, key: bytes, value: bytes | None) -> None:
         was_stored = key in self.response_sizes

@@ -432,7 +432,9 @@ class Node:
         signing_keys = SigningKeys(self.secrets)
         hashing = Hashing(self.secrets, self.catalogue, self.pipeline.batches.commit)
         self.reads = Reads(self.journal, self.indexes, self.limits, self.clock)
-        writes = Writes(self.writer, self.catalogue, self.state, hashing, self.indexes)
+        writes = Writes(
+            self.writer, self.catalogue, self.state, hashing, self.indexes, self.journal
+        )
         self.watches = Watches(
             subscriptions=self.pipeline.subscriptions,
             changes=self.pipeline.changes,

@@ -50,6 +50,7 @@ class Delivery:
         self._held: dict[Session, None] = {}
         self._drained: dict[Session, Deferred[None]] = {}
         self._slow_readers = SlowReaders(limits, counters, pool or ClientMemory(), seconds)
+        self._has_messages = False
         self.dirty: list[Session] = []
 
     @property
@@ -72,6 +73,13 @@ class Delivery:
         """
         self._counters.deliveries += len(sessions)
         Output.add_event(sessions, Item("event", data, index), self.dirty)
+
+    def add_message(self, sessions: Collection[Session], data: bytes, index: int) -> None:
+        """Like :meth:`add_event`, for a published message that waits only for the log index
+        ``index``, and not for the earlier events of these sessions."""
+        self._counters.deliveries += len(sessions)
+        self._has_messages = True
+        Output.add_event(sessions, Item("message", data, index), self.dirty)
 
     def add_responses(
         self, session: Session, kind: OutputKind, data: bytes, calls: int, cost: int
@@ -148,11 +156,15 @@ class Delivery:
         :param last: the index of the last log entry.
         """
         sessions, self.dirty = self.dirty, []
+        has_messages, self._has_messages = self._has_messages, False
+        advanced = []
         are_few = len(sessions) <= self._limits.sends
         for session, outcome, data in Output.end_batches(sessions, visible, last, are_few):
             if outcome == "ready":
                 self._note_ready(session, len(data))
             elif outcome == "held":
+                if has_messages and session.output.advance_messages():
+                    advanced.append(session)
                 self._note_held(session, len(data))
             elif outcome == "due":
                 self.send(session, data)
@@ -163,6 +175,8 @@ class Delivery:
                     peer=session.identity.peer,
                 )
                 session.connection.abort("out of memory")
+        if advanced:
+            self._release(advanced, visible)
 
     def send(self, session: Session, data: bytes, at_once: bool = True) -> None:
         """Send bytes to a client, behind any earlier output that is still queued for sending.
@@ -229,12 +243,14 @@ class Delivery:
     def release(self, visible: int) -> None:
         """Send the output that was held back until its log entries became visible (durable and
         replicated). ``visible`` is the last visible log index."""
-        waiting, self._held = self._held, {}
-        are_few = len(waiting) <= self._limits.sends
-        for session in waiting:
+        self._release(self.holding(), visible)
+
+    def _release(self, sessions: list[Session], visible: int) -> None:
+        are_few = len(sessions) <= self._limits.sends
+        for session in sessions:
             data = session.output.take_visible(visible)
-            if session.output.held:
-                self._held[session] = None
+            if not session.output.held:
+                self._held.pop(session, None)
             if data is not None:
                 self.send(session, data, are_few)
                 self.wake(session)

@@ -15,6 +15,7 @@ An item skips each part in which it has nothing to wait for. Usually that is all
 batch, which :meth:`Output.end_batches` then writes directly to the socket.
 :mod:`nuntwist.sessions.delivery` sends everything else, and enforces the limits. While the queue is
 empty, a visible event and the response to a fast ``get`` are written without entering it.
+Only a published message may overtake held batches; see :meth:`Output.advance_messages`.
 
 Output that leaves the queue is counted for :mod:`nuntwist.sessions.flow_control`.
 """
@@ -22,8 +23,11 @@ Output that leaves the queue is counted for :mod:`nuntwist.sessions.flow_control
 from __future__ import annotations
 
 import math
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby
+from operator import attrgetter
 from typing import Final, Literal, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct, structs
@@ -35,7 +39,7 @@ BEHIND: Final = 64 << 10
 _NO_PING: Final = (1 << 30) - 1
 """The distance to the next ping without flow control. Python computes faster below 2**30."""
 
-OutputKind: TypeAlias = Literal["response", "read", "watch", "parked", "event", "batch"]
+OutputKind: TypeAlias = Literal["response", "read", "watch", "parked", "event", "message", "batch"]
 """The kind of a queued piece of output. It decides what happens to the output if commits stall:
 
 - ``response``  responses to calls that may have written. Their outcome is reported as unknown.
@@ -43,6 +47,7 @@ OutputKind: TypeAlias = Literal["response", "read", "watch", "parked", "event", 
 - ``watch``   the same for a ``watch`` of the JSON dialect, whose subscriptions must end too.
 - ``parked``  responses that are or were parked. They are sent if their own index is visible.
 - ``event``   a message that is not a response. It stays held.
+- ``message`` a published message that is not in the log. It stays held too.
 - ``batch``   the joined items of a batch. Its parts are treated by their kinds.
 """
 Outcome: TypeAlias = Literal["held", "ready", "due", "no memory"]
@@ -122,8 +127,8 @@ class Output:
 
     - ``ready + held + parked <= len(items)``; the remaining items are the current batch.
     - A batch is sent only when ``index``, as it was at the end of that batch, is visible.
-    - Responses leave in their order, and so do events. A response overtakes an event only when
-      :mod:`nuntwist.commit.stalls` takes the held batches apart.
+    - Responses leave in their order, and so do events, and the messages of one sender. A response
+      overtakes an event only when :mod:`nuntwist.commit.stalls` takes the held batches apart.
     - ``index`` falls only through :meth:`limit_index`, or if a full sync has shortened the log.
     - ``direct`` is true exactly if nothing is ready or held, and the output is not paused,
       streaming or discarded. It is stored for the fast paths.
@@ -134,6 +139,7 @@ class Output:
     :ivar held: how many items are held.
     :ivar parked: how many items are parked.
     :ivar index: the index of the last log entry on which the output so far depends.
+    :ivar own_index: the same for the session's own calls, without the events that it is sent.
     :ivar dirty: whether the session is listed in ``Delivery.dirty``.
     :ivar direct: whether a batch whose log index is visible may be written to the socket at once.
     :ivar paused: whether the buffer of the transport is full.
@@ -151,6 +157,7 @@ class Output:
     held: int = 0
     parked: int = 0
     index: int = 0
+    own_index: int = 0
     dirty: bool = False
     direct: bool = True
     paused: bool = False
@@ -169,6 +176,8 @@ class Output:
         visible (durable and replicated as configured)."""
         if index > self.index:
             self.index = index
+        if index > self.own_index:
+            self.own_index = index
 
     def limit_index(self, index: int) -> None:
         """Lower the log index that new output waits for to at most ``index``.
@@ -290,6 +299,7 @@ class Output:
                     # A full sync has replaced the log with a shorter one, so the awaited log index
                     # no longer exists.
                     output.index = last
+                    output.own_index = min(output.own_index, last)
                 if batch.index != output.index:
                     batch = structs.replace(batch, index=output.index)
                 yield session, output._delay(batch, visible, events_at_once), data
@@ -334,6 +344,31 @@ class Output:
     def held_batches(self) -> list[Item]:
         """Return the batches that are waiting for their log entries to commit, oldest first."""
         return self.items[self.ready : self.ready + self.held]
+
+    def advance_messages(self) -> bool:
+        """Move the published messages of the last held batch ahead of the batches that wait for
+        later log entries. A message still waits for the session's own calls, because its right to
+        the message may come from the entries that those calls have seen.
+
+        :return: whether that batch had messages.
+        """
+        last = self.ready + self.held - 1
+        batch = self.items[last]
+        messages = [part for part in batch.parts if part.kind == "message"]
+        if not messages:
+            return False
+        if len(messages) < len(batch.parts):
+            others = [part for part in batch.parts if part.kind != "message"]
+            self.items[last] = _batch_of(others, batch.index)
+        else:
+            del self.items[last]
+            self.held -= 1
+        for index, group in groupby(messages, lambda message: max(message.index, self.own_index)):
+            end = self.ready + self.held
+            position = bisect_right(self.items, index, self.ready, end, key=attrgetter("index"))
+            self.items.insert(position, _batch_of(list(group), index))
+            self.held += 1
+        return True
 
     def unsent_responses(self) -> int:
         """Return the number of responses that are still queued, and so can still be replaced by

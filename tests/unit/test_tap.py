@@ -351,11 +351,11 @@ def test_a_tac_file_warns_of_each_variable_that_it_does_not_follow(
             tap.make_tac_service(config, arguments=["--logger=own"]).privilegedStartService()
         return " ".join(event["problem"] for event in events)
 
-    variables = {"NUN_DURABILITY": "disk", "NUN_CLUSTER_SECRET": "hush", "NUN_PUBLIC_DIR": "dist"}
+    variables = {"NUN_DURABILITY": "os", "NUN_CLUSTER_SECRET": "hush", "NUN_PUBLIC_DIR": "dist"}
     for name, text in (variables | {"NUN_MAX_LINE": "1024KiB", "NUN_URL": "http://a"}).items():
         monkeypatch.setenv(name, text)
     assert warnings(NodeConfig.from_environment(app="notes")) == ""
-    assert "NUN_DURABILITY" in warnings(NodeConfig.from_environment(durability="os"))
+    assert "NUN_DURABILITY" in warnings(NodeConfig.from_environment(durability="disk"))
     monkeypatch.setenv("NUN_WORKER", "2")
     found = warnings(NodeConfig())
     assert all(name in found and text not in found for name, text in variables.items())

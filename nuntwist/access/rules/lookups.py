@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple, TypeAlias
 
 from nuntwist.access.rules.templates import KeyForm
-from nuntwist.base.log_entry import INDEX, STAMP, VALUE
+from nuntwist.base.log_entry import INDEX, STAMP, VALUE, LogEntry
 from nuntwist.database.database import StoredDatabase
 from nuntwist.database.json_values import parsed
 from nuntwist.database.ranges import matched_by
@@ -88,6 +88,12 @@ def state_of(database: StoredDatabase, wanted: bytes, path: Path) -> State:
             _remembered.clear()
         _remembered[name] = _field(text, path)
     return _remembered[name]
+
+
+def first_entry(database: StoredDatabase, wanted: bytes) -> LogEntry | None:
+    """Return the entry or tombstone of a key, or the entry of the first key of a pattern."""
+    keys = database.key_index.scan(matched_by(wanted), 1) if wanted.endswith(b"*") else [wanted]
+    return database.find(keys[0]) if keys else None
 
 
 def _field(text: bytes, path: Path) -> State:

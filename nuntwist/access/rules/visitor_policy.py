@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from nuntwist.access.policy import Action, Policy, Principal
 from nuntwist.access.rules.definitions import ANONYMOUS, Condition, KeyRule, Rules, Term, ranges_of
-from nuntwist.access.rules.lookups import Lookup, state_of
+from nuntwist.access.rules.lookups import Lookup, first_entry, state_of
 from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.templates import NO_VARIABLES
 from nuntwist.base.log_entry import INDEX
@@ -245,12 +245,8 @@ class VisitorPolicy(Policy):
         return outcome
 
     def _is_older(self, lookup: Lookup, since: int) -> bool:
-        """Whether the looked-up key (for a pattern, its first key) was last written at or before
-        the log index ``since``."""
-        wanted = lookup.wanted
-        is_pattern = wanted.endswith(b"*")
-        key = self.database.key_index.scan(matched_by(wanted), 1)[0] if is_pattern else wanted
-        entry = self.database.find(key)
+        """Whether the looked-up key was last written at or before the log index ``since``."""
+        entry = first_entry(self.database, lookup.wanted)
         return entry is not None and entry[INDEX] <= since
 
     def has_allowed(self, patterns: Sequence[bytes], since: int) -> bool:
@@ -339,14 +335,22 @@ class VisitorPolicy(Policy):
 
     # -- writes --------------------------------------------------------------------------------
 
-    def check_publish(self, key: bytes) -> None:
+    def check_publish(self, key: bytes) -> list[bytes]:
         """Check that the visitor may publish a message to a key.
 
+        :return: the keys and patterns that were looked up to decide that.
         :raise CommandError: if it is not allowed.
         """
         rule = self._writable(key, "publish")
-        if not self.allowing(rule, "publish", key.split(b"/")):
+        looked_up: dict[Lookup, bool] = {}
+        self.looked_up = looked_up
+        try:
+            condition = self.allowing(rule, "publish", key.split(b"/"))
+        finally:
+            self.looked_up = None
+        if not condition:
             raise CommandError(rule_error(rule, "publish"))
+        return [lookup.wanted for lookup in looked_up]
 
     def check_call(self, name: bytes) -> KeyRule:
         """Check that the visitor may call a server-side function, and return the function's rule.

@@ -39,7 +39,7 @@ class DeclaredOperation:
     :ivar reads: whether its response depends on the replicated state, so that the read concern of a
         session applies unless the operation ``writes``. It is true by default, because a forgotten
         declaration must not cause stale reads. Only operations about the connection or about this
-        node set it to False.
+        node set it to False, and ``publish``, which calls ``Output.depend_on`` itself.
     :ivar writes: whether it can change data. A secondary forwards such an operation to the primary.
     :ivar waits: whether it may block (on password hashing or disk I/O) or changes the session
         itself. Such an operation runs alone, outside a batch.
@@ -49,8 +49,8 @@ class DeclaredOperation:
         response reveals, if any. Its response then need not wait for unrelated entries, which
         matters when commits have stalled.
     :ivar awaits_log: whether the response is held until clients may see every log entry so far.
-        This is false only for an operation that does not write and that declares ``sets_index`` or
-        ``reads=False``. So a forgotten declaration cannot reveal a write that may still be lost.
+        This is false only for an operation that declares ``reads=False``, or ``sets_index`` without
+        ``writes``. So a forgotten declaration cannot reveal a write that may still be lost.
     """
 
     run: Callable[..., Any]
@@ -65,7 +65,7 @@ class DeclaredOperation:
 
     def __post_init__(self) -> None:
         # This is a stored attribute, because a property would add a function call to every request.
-        object.__setattr__(self, "awaits_log", self.writes or (self.reads and not self.sets_index))
+        object.__setattr__(self, "awaits_log", self.reads and (self.writes or not self.sets_index))
 
 
 def operation(

@@ -74,7 +74,9 @@ class SimulatedHandle(MemoryHandle):
 
     def truncate(self, size: int) -> None:
         self._files.step("truncate")
-        del self._data[max(size, self._end) :]
+        if id(self._data) in self._files.padded:
+            # The padding has taken no room.
+            del self._data[max(size, len(self._data.rstrip(b"\0"))) :]
         self._files.free(self._data, size)
         super().truncate(size)
         self._end = size

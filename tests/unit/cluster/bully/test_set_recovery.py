@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.cluster.full_sync.messages import SyncData
@@ -70,13 +71,15 @@ def test_a_full_sync_with_room_for_its_marker_only_does_not_end_the_process() ->
     assert (node.node.counters.full_syncs, write(nodes, 2)) == (1, OK)
 
 
-def test_all_members_count_again_after_all_have_lost_power() -> None:
-    nodes = formed()
+@pytest.mark.parametrize("durability", ["interval", "disk"])
+def test_all_members_count_again_after_all_have_lost_power(durability: str) -> None:
+    nodes = formed(durability=durability)
     for node in nodes.running():
         node.crash()
         node.member.voter.identity.save(boot="an earlier one")
     nodes.start()
-    assert all(node.member.voter.incomplete for node in nodes.running())
+    incomplete = [bool(node.member.voter.incomplete) for node in nodes.running()]
+    assert incomplete == [durability != "disk"] * 3
     nodes.run(5.0)
     assert not any(node.member.voter.incomplete for node in nodes.running())
 
@@ -130,7 +133,7 @@ def test_a_full_sync_begins_again_at_once_after_missed_heartbeats() -> None:
 
 
 def test_a_node_whose_admission_was_undone_by_a_failover_joins_again() -> None:
-    nodes = QuietSet(4)
+    nodes = QuietSet(4, durability="interval")
     nodes.start(1)
     nodes.until(nodes.primaries)
     nodes.start(2, 3)
