@@ -361,10 +361,7 @@ def _is_split(primary: State, other: State) -> bool:
     if primary["set_id"] == other["set_id"]:
         return False
     listed = _listed(primary)
-    # Release 2.5.0 reports the configured addresses only as replicas.
-    replicas = {in_short(row["address"]) for row in primary["replicas"] if not row["is_self"]}
-    lists_other = in_short(other["primary"]) in listed | replicas
-    return lists_other or not listed.isdisjoint(_listed(other))
+    return in_short(other["primary"]) in listed or not listed.isdisjoint(_listed(other))
 
 
 def _listed(state: State) -> set[str]:

@@ -41,13 +41,13 @@ class InvalidValues:
     :ivar invalid: the number of stored values that the access rules would refuse.
     :ivar examples: a few of those keys, each with the reason for the refusal.
     :ivar oversized: the number of stored values that exceed ``max_bytes``, which limits only
-        visitors; None if the node runs 2.5.0 or older, and does not check sizes.
+        visitors.
     :ivar oversized_examples: a few of those keys, each with its size and its limit.
     """
 
     invalid: int
     examples: dict[str, str]
-    oversized: int | None = None
+    oversized: int = 0
     oversized_examples: dict[str, str] = field(default_factory=dict)
 
 

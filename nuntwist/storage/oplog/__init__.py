@@ -8,11 +8,11 @@ its first entry.
 
 Life cycle of a log (:class:`~nuntwist.storage.oplog.log.FileOplog`):
 
-1. ``open`` verifies every record. An incomplete record at the very end (a *torn tail*) is
-   truncated, unless it is known to have been flushed. With any other damage or gap, the node
-   does not start.
+1. ``open`` verifies every record. It truncates the active segment at an incomplete last record (a
+   *torn tail*), or at a record with sectors of zeros (a *torn write*), unless that is known to
+   have been flushed. With any other damage or gap, the node does not start.
 2. ``append`` writes a batch as one record. ``append_records`` writes the records of another node,
-   byte for byte.
+   byte for byte. If each batch is flushed, records replace zeros (the segment's *padding*).
 3. A full segment is flushed to the disk in a thread, and the next one is created.
 4. When snapshots cover the oldest segments and the log is over its limit, ``forget`` removes them.
 5. ``cut`` truncates the log of a node that has entries which the other replicas do not have.

@@ -75,9 +75,6 @@ def test_the_status_finds_primaries_of_which_one_lists_the_other() -> None:
     listed = elsewhere.state(2)
     both = [address_of(1), address_of(2)]
     assert separate_primaries([lister, listed]) == separate_primaries([listed, lister]) == both
-    # Release 2.5.0 does not report this field.
-    del lister["listed"]
-    assert separate_primaries([lister, listed]) == both
 
 
 def test_the_status_finds_two_formed_replica_sets_that_list_each_other() -> None:
