@@ -160,7 +160,7 @@ class Bench:
             yield node
 
     @contextlib.contextmanager
-    def redis(self, flush: str = "everysec") -> Iterator[RedisServer | None]:
+    def redis(self, flush: str = "always") -> Iterator[RedisServer | None]:
         """Start a fresh Redis, and remove it at the end of the block. Yield None without Redis."""
         if not self.with_redis:
             yield None

@@ -1,8 +1,8 @@
 """The node and Redis as child processes, pinned to one core, and connections to them.
 
-Each server has its own temporary directory and its own free ports. Both write a log: the node with
-its default settings, and Redis with ``appendonly yes`` and ``appendfsync everysec``. Redis writes
-no snapshots and does not rewrite its log during a run.
+Each server has its own temporary directory and its own free ports. Both flush their log before
+they respond to a write: the node with its default settings, and Redis with ``appendonly yes`` and
+``appendfsync always``. Redis writes no snapshots and does not rewrite its log during a run.
 """
 
 from __future__ import annotations
@@ -336,7 +336,7 @@ class RedisServer(Process):
 
     name = "Redis"
 
-    def __init__(self, directory: Path, core: int | None, flush: str = "everysec") -> None:
+    def __init__(self, directory: Path, core: int | None, flush: str = "always") -> None:
         super().__init__(directory, core)
         self._flush = flush
         self.dialect: Dialect = Redis()

@@ -124,6 +124,10 @@ class Redis:
     def set(self, key: bytes, value: bytes) -> Request:
         return Request(resp(b"SET", key, value), 1, len(b"+OK\r\n"))
 
+    def set_and_publish(self, key: bytes, value: bytes) -> Request:
+        """Encode the equivalent of a write to a watched key. ``PUBLISH`` alone stores nothing."""
+        return Request(resp(b"SET", key, value) + resp(b"PUBLISH", key, value), 2, 0)
+
     def get(self, key: bytes) -> Request:
         return Request(resp(b"GET", key), 2, len(b"$20\r\n") + VALUE_SIZE + 2)
 

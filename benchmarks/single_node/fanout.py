@@ -18,7 +18,7 @@ from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
 from benchmarks.harness.servers import Node, RedisServer, closing_all
-from benchmarks.harness.wire import Request, Ring, once, resp, value_of
+from benchmarks.harness.wire import Redis, Ring, once, value_of
 
 TOPIC = b"fan/1"
 EVENT_LINES = 2
@@ -59,7 +59,7 @@ class FanOut:
         else:
             self._watchers = server.subscribe(count, TOPIC)
             event = Ring([], 0, MESSAGE_LINES, 0)
-            write = Request(resp(b"PUBLISH", TOPIC, value_of(1)), 1, 0)
+            write = Redis().set_and_publish(TOPIC, value_of(1))
         (writer,) = server.connect(1)
         opened.enter_context(closing_all([writer, *self._watchers]))
         self._channels = [Channel(writer, once(write))]

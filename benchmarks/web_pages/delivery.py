@@ -30,7 +30,7 @@ from benchmarks.harness.servers import (
     closing_all,
     receive_lines,
 )
-from benchmarks.harness.wire import once, resp, sets_in_order
+from benchmarks.harness.wire import Redis, once, resp, sets_in_order
 from benchmarks.single_node.fanout import PONG
 from benchmarks.single_node.processor import until_idle
 from benchmarks.web_pages import json_dialect, rules
@@ -188,7 +188,8 @@ class _Workload:
                     # The initial state of a watch has the timestamps of earlier measurements.
                     sent_times = map(float, _TIMESTAMP.findall(data))
                     delays += [now - sent for sent in sent_times if sent >= start]
-        receive_lines(self._writer, writes)
+        lines_per_write = 1 if isinstance(self._server, Node) else 2
+        receive_lines(self._writer, writes * lines_per_write)
         return delays
 
     def _drain_some(self) -> None:
@@ -201,4 +202,4 @@ class _Workload:
         if isinstance(self._server, Node):
             self._writer.sendall(self._server.dialect.set(key, value).data)
         else:
-            self._writer.sendall(resp(b"PUBLISH", key, value))
+            self._writer.sendall(Redis().set_and_publish(key, value).data)
