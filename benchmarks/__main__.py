@@ -258,7 +258,7 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
     with_redis = RedisServer.installed() and not options.no_redis
     if not with_redis and not options.no_redis and options.action == "run":
         say("redis-server is not installed (Debian: apt install redis-server): no ratios")
-    known = report.facts(TREE)
+    known = report.facts(TREE, directory)
     engine = Engine(compile_loops(directory))
     bench = Bench(directory, TREE, engine, settings, cores, with_redis, say)
     if options.action == "k6":

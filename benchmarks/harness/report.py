@@ -192,8 +192,21 @@ def _cpu_model() -> str:
     return match[1] if match else platform.processor()
 
 
-def facts(tree: Path) -> dict[str, object]:
-    """Return the context of the results: machine, versions, revision and date."""
+def _file_system(directory: Path) -> str:
+    """Return the type and the device of the file system that holds a directory."""
+    # If several file systems are mounted at one path, the last one hides the others.
+    mounts = {Path(mount.mountpoint): mount for mount in psutil.disk_partitions(all=True)}
+    for path in directory.resolve().parents:
+        if path in mounts:
+            return f"{mounts[path].fstype} on {mounts[path].device}"
+    return "unknown file system"
+
+
+def facts(tree: Path, directory: Path) -> dict[str, object]:
+    """Return the context of the results: machine, versions, revision and date.
+
+    :param directory: the temporary directory for the data of the servers.
+    """
     redis = re.search(r"v=(\S+)", _output(["redis-server", "--version"]))
     return {
         "date": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
@@ -203,6 +216,7 @@ def facts(tree: Path) -> dict[str, object]:
             "processor": _cpu_model(),
             "cores": os.cpu_count(),
             "kernel": platform.release(),
+            "file system": _file_system(directory),
             "load before": os.getloadavg()[0],
         },
         "versions": {
@@ -225,4 +239,5 @@ def heading(known: dict[str, object]) -> str:
     revision = str(known["revision"])[:10] or "no revision"
     changed = " with changes" if known["changed since"] else ""
     cores = f"{machine['cores']} x {machine['processor']}"
-    return f"{known['date']}, {revision}{changed}; {cores}; {', '.join(texts)}"
+    hardware = f"{cores}; {machine['file system']}"
+    return f"{known['date']}, {revision}{changed}; {hardware}; {', '.join(texts)}"

@@ -1,8 +1,9 @@
-"""The rate of unpipelined writes with each durability setting, compared with Redis.
+"""The rate of writes with each durability setting, compared with Redis.
 
 Six servers run side by side and take turns: the node with ``os``, ``interval`` and ``disk``, and
 Redis with ``appendfsync`` ``no``, ``everysec`` and ``always``. With ``disk`` and ``always`` each
 response waits for a flush. All connections share that flush, so the rate depends on their number.
+Only these two servers are also measured with pipelining.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from benchmarks.harness.wire import KEY_SPACE, Ring, random_sets
 from benchmarks.single_node.throughput import COMMANDS, drive
 
 CONNECTIONS = (1, 50, 500)
+PIPELINE_DEPTH = 16
 PAIRS = (("os", "no"), ("interval", "everysec"), ("disk", "always"))
 
 Server = Node | RedisServer
@@ -46,6 +48,18 @@ def run(bench: Bench) -> Iterator[Row]:
             ]
             sides = dict(zip(servers, bench.turns(players), strict=True))
             yield from _rows(sides, count)
+        yield _pipelined(bench, [servers[name] for name in ("disk", "always") if name in servers])
+
+
+def _pipelined(bench: Bench, servers: list[Server]) -> Row:
+    count = bench.settings.connections
+    bench.say(f"durability, {count} connections, pipelined")
+    players: list[Player] = []
+    for server in servers:
+        ring = random_sets(server.dialect, PIPELINE_DEPTH, KEY_SPACE, COMMANDS, random.Random(1))
+        players.append((server, partial(_drive, bench, server, count, ring)))
+    title = f"set, {count} connections, depth {PIPELINE_DEPTH}, disk (Redis: always)"
+    return Row("durability-disk-pipelined", title, "/s", *bench.turns(players))
 
 
 def _rows(sides: dict[str, Side], count: int) -> Iterator[Row]:
