@@ -27,6 +27,7 @@ from benchmarks.harness.servers import RedisServer, ServerError, allow_files
 from benchmarks.single_node import (
     client,
     durability,
+    etcd,
     fanout,
     growth,
     jobs,
@@ -86,6 +87,7 @@ def sections(selected: set[str]) -> list[Section]:
         Section("Delivery", {"delivery"}, delivery.run, runs=3, takes_revision=True),
         Section("A million keys", million.GROUPS, partial(million.run, groups=selected), runs=3),
         Section("Durability", {"durability"}, durability.run, runs=1),
+        Section("Compared with etcd", {"etcd"}, etcd.run, runs=3),
         Section("Replication", {"replication"}, replication.run, runs=1),
         Section("Replication lag", {"lag"}, lag.run),
         Section("Delay on engines", {"engines"}, engines.run, runs=1),

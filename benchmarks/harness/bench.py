@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeAlias, TypeVar
 
+from benchmarks.harness.etcd import EtcdServer
 from benchmarks.harness.figures import Side
 from benchmarks.harness.load import Engine
 from benchmarks.harness.servers import Node, Process, RedisServer
@@ -167,6 +168,10 @@ class Bench:
             return
         with self.running(RedisServer(self.fresh_directory(), self._core, flush)) as redis:
             yield redis
+
+    def etcd(self) -> AbstractContextManager[EtcdServer]:
+        """Start a fresh etcd, and remove it at the end of the block."""
+        return self.running(EtcdServer(self.fresh_directory(), self._core))
 
     def baseline(self, earlier: Path | None) -> AbstractContextManager[Node | RedisServer | None]:
         """Start the node of an earlier revision if its source tree is given, and else Redis."""

@@ -4,11 +4,15 @@
  * drive:   every channel sends a batch, waits for its whole response, and sends the next.
  * deliver: in each round the channels that have a batch send it, and the round ends when all
  *          channels have received their newlines (one channel writes, and thousands listen).
+ *
+ * A channel that speaks HTTP/2 (RFC 9113) counts the frames of one type in place of newlines.
  */
 #define _GNU_SOURCE
+#include <arpa/inet.h>
 #include <errno.h>
 #include <poll.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <sys/socket.h>
 #include <time.h>
@@ -18,6 +22,9 @@
 #define SILENT (-2)
 #define FAILED (-3)
 #define SILENCE_MS 60000
+#define READ_SIZE (1 << 18)
+#define FRAME_HEADER 9
+#define FRAME_ROOM (FRAME_HEADER + 16384) /* the largest frame that a server may send */
 
 struct channel {
     const char *data;    /* all batches, concatenated */
@@ -34,10 +41,11 @@ struct channel {
     int record;          /* whether to record the round-trip times */
     int paced;           /* whether to wait for the next tick before each batch */
     int waiting;
-    char mark;           /* the byte that is counted as a newline */
+    int http2;           /* whether the connection speaks HTTP/2 */
+    char mark;           /* the byte, or the type of frame, that is counted as a newline */
 };
 
-static char buffer[1 << 18];
+static char buffer[READ_SIZE + FRAME_ROOM];
 
 static double now(void)
 {
@@ -54,10 +62,54 @@ static long count_newlines(const char *data, long size, char mark)
     return found;
 }
 
+static long frame_size(const char *frame)
+{
+    const unsigned char *length = (const unsigned char *)frame;
+    return FRAME_HEADER + (length[0] << 16 | length[1] << 8 | length[2]);
+}
+
+/* Returns a copy of the frames of one request, on a new stream. The ids of a connection's streams
+ * must be odd and increase, but may have gaps, so all channels share one counter. Stream 1 is left
+ * to the caller. */
+static const char *on_new_stream(const char *frames, long size)
+{
+    static uint32_t stream = 1;
+    uint32_t id = htonl(stream += 2);
+    memcpy(buffer, frames, size);
+    for (long at = 0; at < size; at += frame_size(buffer + at))
+        memcpy(buffer + at + FRAME_HEADER - sizeof id, &id, sizeof id);
+    return buffer;
+}
+
+/* Counts the frames in the first `got` bytes of the buffer, and waits for the rest of the last. */
+static int count_frames(struct channel *c, long got)
+{
+    for (long at = 0; at < got;) {
+        long size = got - at < FRAME_HEADER ? FRAME_HEADER : frame_size(buffer + at);
+        if (size > FRAME_ROOM)
+            return CLOSED;
+        if (at + size <= got) {
+            c->missing -= buffer[at + 3] == c->mark;
+            at += size;
+            continue;
+        }
+        struct pollfd p = {c->fd, POLLIN, 0};
+        if (poll(&p, 1, SILENCE_MS) == 0)
+            return SILENT;
+        long more = recv(c->fd, buffer + got, at + size - got, MSG_DONTWAIT);
+        if (more <= 0)
+            return CLOSED;
+        got += more;
+    }
+    return 0;
+}
+
 static int send_batch(struct channel *c)
 {
     const char *data = c->data + c->offsets[c->next];
     long left = c->offsets[c->next + 1] - c->offsets[c->next];
+    if (c->http2)
+        data = on_new_stream(data, left);
     c->next = (c->next + 1) % c->batches;
     c->missing = c->newlines;
     c->waiting = 1;
@@ -81,12 +133,14 @@ static int send_batch(struct channel *c)
 
 static int receive(struct channel *c)
 {
-    long got = recv(c->fd, buffer, sizeof buffer, MSG_DONTWAIT);
+    long got = recv(c->fd, buffer, READ_SIZE, MSG_DONTWAIT);
     if (got < 0 && (errno == EAGAIN || errno == EINTR))
         return 0;
     if (got <= 0)
         return CLOSED;
     c->bytes += got;
+    if (c->http2)
+        return count_frames(c, got);
     c->missing -= count_newlines(buffer, got, c->mark);
     return 0;
 }

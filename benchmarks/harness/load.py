@@ -98,6 +98,7 @@ class _Channel(ctypes.Structure):
         ("record", ctypes.c_int),
         ("paced", ctypes.c_int),
         ("waiting", ctypes.c_int),
+        ("http2", ctypes.c_int),
         ("mark", ctypes.c_char),
     )
 
@@ -180,6 +181,7 @@ def _table(channels: Sequence[Channel]) -> tuple[ctypes.Array[_Channel], list[ob
         entry.next = channel.start % max(1, len(ring.batches))
         entry.newlines = ring.newlines
         entry.mark = ring.mark
+        entry.http2 = ring.http2
         entry.limit = channel.limit
         entry.fd = channel.socket.fileno()
         entry.record = channel.record

@@ -208,6 +208,7 @@ def facts(tree: Path, directory: Path) -> dict[str, object]:
     :param directory: the temporary directory for the data of the servers.
     """
     redis = re.search(r"v=(\S+)", _output(["redis-server", "--version"]))
+    etcd = re.search(r"Version: (\S+)", _output(["etcd", "--version"]))
     return {
         "date": datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
         "revision": _output(["git", "rev-parse", "HEAD"], tree),
@@ -224,6 +225,7 @@ def facts(tree: Path, directory: Path) -> dict[str, object]:
             "twisted": _version("twisted"),
             "autobahn": _version("autobahn"),
             "redis": redis[1] if redis else "",
+            "etcd": etcd[1] if etcd else "",
         },
     }
 

@@ -204,6 +204,8 @@ class Ring:
     :ivar newlines: the number of newlines in the response to a batch.
     :ivar size: the number of bytes in that response; 0 if that is not fixed.
     :ivar mark: the byte to count, for protocols whose responses have no newlines.
+    :ivar http2: whether each batch is one request of HTTP/2, which is sent on a new stream.
+        ``mark`` is then the type of the frames to count.
     """
 
     batches: Sequence[bytes]
@@ -211,6 +213,7 @@ class Ring:
     newlines: int
     size: int
     mark: bytes = b"\n"
+    http2: bool = False
 
 
 def ring(requests: Sequence[Request], depth: int) -> Ring:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
+from benchmarks.harness import etcd
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.load import Channel
@@ -45,7 +46,7 @@ class FanOut:
     def __init__(
         self,
         bench: Bench,
-        server: Node | RedisServer,
+        server: Node | RedisServer | etcd.EtcdServer,
         count: int,
         opened: ExitStack,
         watch: Callable[[Node, int], tuple[list[socket.socket], Ring]] = classic_watchers,
@@ -55,14 +56,18 @@ class FanOut:
         self._writes = max(10, bench.settings.deliveries // 2 // count)
         if isinstance(server, Node):
             self._watchers, event = watch(server, count)
-            write = server.dialect.set(TOPIC, value_of(1))
+            write = once(server.dialect.set(TOPIC, value_of(1)))
+        elif isinstance(server, etcd.EtcdServer):
+            self._watchers = server.watch(count, TOPIC)
+            event = etcd.EVENT
+            write = etcd.puts([(TOPIC, value_of(1))])
         else:
             self._watchers = server.subscribe(count, TOPIC)
             event = Ring([], 0, MESSAGE_LINES, 0)
-            write = Redis().set_and_publish(TOPIC, value_of(1))
+            write = once(Redis().set_and_publish(TOPIC, value_of(1)))
         (writer,) = server.connect(1)
         opened.enter_context(closing_all([writer, *self._watchers]))
-        self._channels = [Channel(writer, once(write))]
+        self._channels = [Channel(writer, write)]
         self._channels += [Channel(watcher, event) for watcher in self._watchers]
 
     def rate(self) -> float:

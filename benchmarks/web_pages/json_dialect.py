@@ -170,7 +170,8 @@ def _many_patterns(bench: Bench, node: Node) -> Iterator[Row]:
 # -- watchers --------------------------------------------------------------------------------------
 
 
-def _pattern_watchers(node: Node, count: int) -> tuple[list[socket.socket], Ring]:
+def pattern_watchers(node: Node, count: int) -> tuple[list[socket.socket], Ring]:
+    """Connect watchers of a pattern, and return them with the description of one event."""
     return [connect(node, "fan/*") for _ in range(count)], CHANGE
 
 
@@ -179,7 +180,7 @@ def run_fan_out(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     bench.say("JSON dialect: fan-out")
     with bench.node() as node, bench.baseline(earlier) as baseline, ExitStack() as opened:
         loads = [
-            fanout.FanOut(bench, server, WATCHERS, opened, _pattern_watchers)
+            fanout.FanOut(bench, server, WATCHERS, opened, pattern_watchers)
             for server in (node, baseline)
             if server is not None
         ]
