@@ -17,7 +17,16 @@ import psutil
 
 from benchmarks import run_k6
 from benchmarks.browser import gesture, round_trips
-from benchmarks.cluster import engines, failover, instance_writes, lag, links, replication, sync
+from benchmarks.cluster import (
+    engines,
+    failover,
+    flushes,
+    instance_writes,
+    lag,
+    links,
+    replication,
+    sync,
+)
 from benchmarks.harness import compare, plot, report
 from benchmarks.harness.bench import QUICK, Bench, Settings, choose_cores
 from benchmarks.harness.figures import Row, pool_rows
@@ -87,6 +96,7 @@ def sections(selected: set[str]) -> list[Section]:
         Section("Delivery", {"delivery"}, delivery.run, runs=3, takes_revision=True),
         Section("A million keys", million.GROUPS, partial(million.run, groups=selected), runs=3),
         Section("Durability", {"durability"}, durability.run, runs=1),
+        Section("Waits in flushes", {"flushes"}, flushes.run, runs=1, takes_revision=True),
         Section("Compared with etcd", {"etcd"}, etcd.run, runs=3),
         Section("Replication", {"replication"}, replication.run, runs=1),
         Section("Replication lag", {"lag"}, lag.run),
