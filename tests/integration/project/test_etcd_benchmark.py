@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import base64
 import json
+import socket
+import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
-from benchmarks.harness.etcd import EVENT, EtcdServer, puts
-from benchmarks.harness.load import Channel, Engine, compile_loops
+from benchmarks.harness.etcd import DATA, EVENT, HEADERS, EtcdServer, http2_frame, puts
+from benchmarks.harness.load import Channel, Engine, LoadError, compile_loops
 from benchmarks.harness.servers import closing_all
-
-pytestmark = pytest.mark.skipif(not EtcdServer.installed(), reason="etcd is not installed")
 
 
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[EtcdServer]:
+    if not EtcdServer.installed():
+        pytest.skip("etcd is not installed")
     server = EtcdServer(tmp_path / "etcd", None)
     try:
         server.start()
@@ -49,3 +52,23 @@ def test_etcd_stores_and_delivers_what_the_generator_counts(
             listeners = [Channel(watcher, EVENT) for watcher in watchers]
             engine.deliver([Channel(writers[0], writes), *listeners], 5)
         assert stored(etcd, b"key") == (b"value", 65)
+
+
+def test_only_whole_frames_of_the_expected_type_are_counted(tmp_path: Path) -> None:
+    engine = Engine(compile_loops(tmp_path))
+    event = http2_frame(DATA, 0, bytes(20))
+    data = http2_frame(HEADERS, 0, event) + event
+    watcher, server = socket.socketpair()
+
+    def send_bytewise() -> None:
+        with server:
+            for byte in data:
+                server.sendall(bytes([byte]))
+                time.sleep(0.001)
+
+    with watcher, ThreadPoolExecutor(1) as thread:
+        thread.submit(send_bytewise)
+        engine.deliver([Channel(watcher, EVENT)], 1)
+        assert watcher.recv(1) == b""
+        with pytest.raises(LoadError, match="closed"):
+            engine.deliver([Channel(watcher, EVENT)], 1)
