@@ -201,7 +201,8 @@ def _stalled_reader(bench: Bench, node: Node) -> Iterator[Row]:
             before = node.memory()
             # Fill the kernel's socket buffers first. They hold several megabytes, and until they
             # are full the node does not notice that a client has stopped reading. These
-            # writes are about 8 MB after compression.
+            # writes are about 8 MB after compression. Each waits for its response, because the node
+            # would merge pipelined writes into one change.
             for _ in range(1_700):
                 ask(writer, b"set room/none %b\n" % filler, 1)
             p99 = percentile(_delays(writer, pages, bench.settings.seconds), 0.99)
