@@ -228,7 +228,7 @@ class Admin:
         return InvalidValues(
             invalid=response.invalid,
             examples=response.examples or {},
-            oversized=response.oversized,
+            oversized=response.oversized or 0,
             oversized_examples=response.oversized_examples or {},
         )
 

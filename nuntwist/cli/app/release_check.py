@@ -49,8 +49,6 @@ def check_release(calls: client.Admin, name: str, rules: str, app: App | None) -
         for key, reason in values.examples.items():
             say(printable(f"  {key}: {reason}"))
     warn_of_sizes(values)
-    if values.oversized is None:
-        remark("Warning: the node is too old to compare the stored values with max_bytes.")
     stranded = _report_jobs(calls, name, app)
     if values.invalid or stranded:
         raise CliError(

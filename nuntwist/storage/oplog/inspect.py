@@ -25,14 +25,14 @@ from nuntwist.storage.oplog.segment import BASE, Segment, read_base, segments_in
 class SegmentReport(Segment):
     """A segment whose records were all decoded, up to the first damaged one.
 
-    :ivar file_size: the size of the file in bytes, including any damaged part.
+    :ivar file_size: the size of the file in bytes, with any damaged part. The padding of an intact
+        segment does not count.
     :ivar stamps: the timestamps of the first and the last log entry; 0 if there is none.
     :ivar damage: the first error found; None if the segment is intact.
     """
 
     def __init__(self, files: Files, first: int, is_last: bool) -> None:
         super().__init__(files, first)
-        self.file_size = files.size(self.name)
         self.stamps = 0, 0
         self.damage: CorruptData | None = None
         try:
@@ -41,6 +41,7 @@ class SegmentReport(Segment):
                 self.stamps = self.stamps[0] or entries[0][STAMP], entries[-1][STAMP]
         except CorruptData as damage:
             self.damage = damage
+        self.file_size = files.size(self.name) if self.damage else self.size + self.torn
         self.entry_count = self.last - first + 1
 
 

@@ -14,7 +14,7 @@ from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.documents import ROOT, block
-from tests.support.processes.harness import Process, wait_until
+from tests.support.processes.harness import Process, log_bytes, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
 
@@ -164,18 +164,15 @@ def test_traffic_and_log_size_grow_linearly_with_the_length_of_the_answer(
     page.on("websocket", lambda ws: ws.on("framereceived", lambda text: received.append(len(text))))
     page.reload()
 
-    def logged() -> int:
-        return sum(one.stat().st_size for one in node.data.glob("oplog-*.seg"))
-
     for tokens in (100, 800):
         received.clear()
-        before = logged()
+        before = log_bytes(node.data)
         ask(page, str(tokens))
         expect_shown(page, "tok " * tokens, "done")
         # Check the bytes that are sent and logged per token. If each token rewrote the whole text
         # in one key, 800 tokens would cost 1,600 bytes each.
         assert 4 < sum(received) / tokens < 300
-        assert 4 < (logged() - before) / tokens < 700
+        assert 4 < (log_bytes(node.data) - before) / tokens < 700
 
 
 def test_the_users_of_one_address_cannot_occupy_all_running_jobs(page: Any, node: Process) -> None:

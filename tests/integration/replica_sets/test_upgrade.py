@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist import __version__
 from nuntwist.client import Admin, NuntwistError, connect
 from tests.support.processes.command_line import CREDENTIALS, fetch, nun_db, url
 from tests.support.processes.harness import (
@@ -130,8 +129,9 @@ def test_the_previous_release_reads_the_snapshots_the_log_and_the_backup_of_a_no
     ):
         loaded = nun_db(*CREDENTIALS, "--host", url(restored), "restore", str(backup))
         assert loaded.returncode == 0, loaded.stderr
+        # Only the previous release takes the padding of the log for an incomplete record.
+        assert "bytes of an incomplete last record" in downgraded.log
         for old_node in (downgraded, restored):
-            assert f"nuntwist {__version__} " not in old_node.log
             with connect(url(old_node), "app", timeout=LIMIT) as visitor:
                 assert visitor.query("notes/*") == notes
             no_trace_of_trouble(old_node.log)

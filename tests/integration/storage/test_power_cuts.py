@@ -15,7 +15,7 @@ import pytest
 
 from nuntwist.programs.serve.restore_request import RestoreRequest
 from tests.support.browsers.domain import Mail, served
-from tests.support.processes.harness import LIMIT, clean_environment, wait_until
+from tests.support.processes.harness import LIMIT, clean_environment, log_bytes, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.processes.power import LoopDisk
 from tests.support.processes.visitor import ORIGIN, Visitor
@@ -169,22 +169,17 @@ def cut_during_a_restore(machine: PoweredMachine, ann: Visitor, backup: Path) ->
     request = RestoreRequest(machine.data)
     accounts = machine.data / "accounts"
 
-    def log_bytes() -> int:
-        size = 0
-        for segment in machine.data.glob("oplog-*.seg"):
-            with suppress(FileNotFoundError):
-                size += len(segment.read_bytes().rstrip(b"\0"))
-        return size
-
     ann.photo(upload="sunset")
     command = machine.spawn("restore-app", "--force", backup)
     wait_until(lambda: request.pending.exists() or command.poll() is not None, "the request")
     machine.cut_power()
 
     # The first entry of an epoch is smaller than this, and the backup is larger.
-    restoring = log_bytes() + 200
+    restoring = log_bytes(machine.data) + 200
     machine.start()
-    wait_until(lambda: log_bytes() > restoring or not request.pending.exists(), "restored keys")
+    wait_until(
+        lambda: log_bytes(machine.data) > restoring or not request.pending.exists(), "restored keys"
+    )
     machine.cut_power()
 
     machine.start()

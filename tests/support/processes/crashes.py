@@ -21,7 +21,6 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
@@ -32,6 +31,7 @@ from tests.support.processes.harness import (
     USER,
     Lines,
     Process,
+    log_bytes,
     no_trace_of_trouble,
 )
 from tests.support.processes.writers import (
@@ -317,7 +317,7 @@ class Campaign:
         def look_on() -> None:
             # Pause the writers while the log is large, until snapshots shrink it. At twice its size
             # limit, the log would block writes.
-            full = self._log_size() > 3 << 19
+            full = log_bytes(self.node.data) > 3 << 19
             for writer in writers:
                 writer.resting = full
             time.sleep(0.001)
@@ -342,13 +342,6 @@ class Campaign:
             look_on()
         return kind
 
-    def _log_size(self) -> int:
-        size = 0
-        for one in self.node.data.glob("*.seg"):
-            with suppress(FileNotFoundError):
-                size += one.stat().st_size
-        return size
-
     def _files(self, segments: bool) -> set[str]:
         """Return the names of the log segments or, if ``segments`` is false, of the other files."""
         names = {one.name for one in self.node.data.iterdir()}
@@ -372,7 +365,7 @@ class Campaign:
         self.node.start()
         self._start_seconds = time.monotonic() - began
         self.check(seen)
-        if self._log_size() > LONG_LOG:
+        if log_bytes(self.node.data) > LONG_LOG:
             response = self.node.admin("snapshot false $admin")
             assert response == "valid auth\n;empty", response
 

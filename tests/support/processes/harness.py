@@ -27,6 +27,7 @@ from tempfile import NamedTemporaryFile
 from types import TracebackType
 from typing import Self
 
+from nuntwist.storage.oplog.torn_writes import end_of_data
 from tests.support.log_formats import FORMAT_FAILURES
 from tests.support.processes.forkserver import CAN_FORK, Forked, fork_node
 from tests.support.processes.forkserver import ROOT as ROOT
@@ -476,6 +477,15 @@ def json_lines(log: str) -> Iterator[dict[str, object]]:
         record = json.loads(line)
         assert isinstance(record, dict)
         yield record
+
+
+def log_bytes(directory: Path) -> int:
+    """Return the size of the log in a data directory, without its padding."""
+    size = 0
+    for segment in directory.glob("oplog-*.seg"):
+        with contextlib.suppress(FileNotFoundError), segment.open("rb") as file:
+            size += end_of_data(file, os.fstat(file.fileno()).st_size)
+    return size
 
 
 def no_trace_of_trouble(log: str, allowed: Iterable[str] = ()) -> None:

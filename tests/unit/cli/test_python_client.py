@@ -28,7 +28,7 @@ def test_rules_wait_a_limited_time_for_a_new_database(monkeypatch: pytest.Monkey
         store_rules(calls, "app", RULES)
 
 
-def node_with_sizes(oversized: int | None) -> Mock:
+def node_with_sizes(oversized: int) -> Mock:
     calls = Mock()
     calls.get_rules.return_value = None
     calls.jobs.return_value = []
@@ -42,11 +42,10 @@ def node_with_sizes(oversized: int | None) -> Mock:
     [
         (0, "", "fit the application.\n"),
         (3, "too low for 3 stored values", "fit the application, except for max_bytes.\n"),
-        (None, "too old", "fit the application.\n"),
     ],
 )
 def test_the_check_of_a_release_only_warns_of_sizes(
-    capsys: pytest.CaptureFixture[str], oversized: int | None, warning: str, ending: str
+    capsys: pytest.CaptureFixture[str], oversized: int, warning: str, ending: str
 ) -> None:
     check_release(node_with_sizes(oversized), "app", RULES, None)
     printed = capsys.readouterr()

@@ -60,7 +60,7 @@ def test_a_full_segment_has_no_padding(tmp_path: Path) -> None:
     *full, active = segment_reports(files)
     assert len(full) == 4
     assert [files.size(segment.name) for segment in full] == [segment.size for segment in full]
-    assert files.size(active.name) > active.size
+    assert files.size(active.name) > active.size == active.file_size
     log.close()
 
 
