@@ -10,10 +10,8 @@ from __future__ import annotations
 
 import json as standard_json
 import re
-from array import array
 from contextlib import suppress
 from functools import lru_cache
-from itertools import accumulate
 from typing import Annotated, Any, Final, TypedDict
 
 from msgspec import Meta, MsgspecError, Raw, Struct, defstruct, json
@@ -21,6 +19,7 @@ from msgspec import Meta, MsgspecError, Raw, Struct, defstruct, json
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, STAMP, VALUE, VERSION, LogEntry
 from nuntwist.database.database import CONNECTIONS_KEY, is_secret
+from nuntwist.database.json_limits import DEEPEST, SHORT, is_within_limits, may_have_long_exponent
 from nuntwist.errors import CommandError, ErrorKind
 
 EMPTY: Final = b"<Empty>"
@@ -30,8 +29,6 @@ HIDDEN: Final = b"<hidden>"
 _SHARED: Final = 1_024
 """Entries up to this size have their JSON encoding cached, so that sessions can share it."""
 _WHOLE_NUMBER: Final = re.compile(rb"[+-]?[0-9]{1,19}\Z")
-DEEPEST: Final = 64
-"""The maximum nesting depth of a JSON value."""
 _FIRST: Final = frozenset(b'{["-0123456789tfn')
 """The bytes with which a JSON value can begin."""
 _SPACE: Final = b" \t\r\n"
@@ -40,18 +37,9 @@ _NOT_IN_KEYS: Final = re.compile(r"[\s\x00-\x1f\x7f]")
 _DOT_SEGMENT: Final = re.compile(r"(?:^|[/\\])(?:\.|%2[eE]){1,2}(?:[/\\]|$)")
 """Matches a path segment ``.`` or ``..``, also as browsers and Node.js read it: they treat a
 backslash as a slash, and ``%2e`` as a dot."""
-_DIGITS: Final = 309
-"""An integer needs at least this many digits to exceed the range of a double."""
-_LONG_NUMBER: Final = re.compile(rb"(?<![0-9.eE+-])-?([0-9]{%d,}+)(?![.eE])" % _DIGITS)
-AS_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
-AS_STEPS: Final = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
-NO_BRACKETS: Final = bytes(set(range(256)) - set(b"[{]}"))
-_AS_SHAPE: Final = bytes.maketrans(b"123456789+E", b"0000000000e")
-_LONG_EXPONENT: Final = b"0e000"
-"""A short number beyond the range of a double needs an exponent of at least three digits. Its text
-contains this marker after translation with ``_AS_SHAPE``."""
 _QUOTE, _BACKSLASH, _DELETE, _RETURN = b'"\\\x7f\r'
-_LARGEST: Final = int(1.7976931348623157e308)
+_check_syntax: Final = json.Decoder(Raw).decode
+"""Checks a text without building its value. It checks neither UTF-8 nor the range of numbers."""
 raw_fields: Final = json.Decoder(dict[str, Raw]).decode
 """Splits a JSON object into its fields, and leaves their values encoded."""
 
@@ -67,8 +55,7 @@ def _nested(levels: int) -> Any:
 
 _decode_ordinary = json.Decoder(_nested(6)).decode
 """A decoder that accepts only shallow values with 64-bit integers. Such values are within the
-limits on depth and numbers, so they need no check by ``_is_moderate``, which takes longer than the
-decoding itself."""
+limits on depth and numbers, so they need no check by ``is_within_limits``."""
 
 
 def is_json(text: bytes) -> bool:
@@ -77,10 +64,15 @@ def is_json(text: bytes) -> bool:
     if not text or text[0] not in _FIRST or text[-1] in _SPACE:
         return False
     try:
-        json.decode(text)
+        if len(text) <= SHORT:
+            json.decode(text)
+            return True
+        # Building a large value takes many times longer than these scans.
+        _check_syntax(text)
+        text.decode()
     except (MsgspecError, ValueError, RecursionError):
         return False
-    return len(text) <= 2 * DEEPEST or _is_moderate(text)
+    return is_within_limits(text)
 
 
 def parsed(text: bytes) -> Any:
@@ -91,7 +83,7 @@ def parsed(text: bytes) -> Any:
         except (MsgspecError, ValueError):
             with suppress(MsgspecError, ValueError, RecursionError):
                 value = json.decode(text)
-                if len(text) <= 2 * DEEPEST or _is_moderate(text):
+                if len(text) <= SHORT or is_within_limits(text):
                     return value
     return text.decode("utf-8", "replace")
 
@@ -100,13 +92,13 @@ def parsed_in_part(texts: list[bytes], paths: tuple[tuple[str, ...], ...]) -> li
     """Decode each text like :func:`parsed`, except that fields which ``paths`` do not need may be
     left out. An empty path stands for the whole value."""
     decoder = _partial_decoder(paths)
-    if decoder is not None and texts and max(map(len, texts)) <= 2 * DEEPEST:
+    if decoder is not None and texts and max(map(len, texts)) <= SHORT:
         # The partial decoder is more lenient than ``parsed``: it allows white space around a value,
         # and does not check the UTF-8 or the numbers in fields that it skips. So check these here,
         # for all texts at once. The texts are too short to break any other limit.
         joined = b"\0".join([b"}", *texts, b"{"])
         are_objects = joined.count(b"}\0{") == len(texts) + 1
-        if are_objects and _LONG_EXPONENT not in joined.translate(_AS_SHAPE):
+        if are_objects and not may_have_long_exponent(joined):
             with suppress(MsgspecError, ValueError):
                 joined.decode()
                 return list(map(decoder.decode, texts))
@@ -141,25 +133,6 @@ def _field_decoder(path: str) -> json.Decoder[Any]:
     for name in reversed(path.split(".")):
         kind = defstruct("Field", [("field", kind | None, None)], rename={"field": name})
     return json.Decoder(kind)
-
-
-def without_strings(text: bytes) -> bytes:
-    """Return a JSON text with all its strings removed, which leaves the brackets, separators,
-    numbers and literals."""
-    unescaped = text.replace(b"\\\\", b"").replace(b'\\"', b"")
-    return b"".join(unescaped.split(b'"')[::2])
-
-
-def _is_moderate(text: bytes) -> bool:
-    """Whether a JSON text is within the limits for depth and integer size. This scans the text,
-    because walking a large decoded value would block the reactor."""
-    bare = without_strings(text)
-    steps = bare.translate(AS_STEPS, NO_BRACKETS)
-    if len(steps) > 2 * DEEPEST and max(accumulate(array("b", steps))) > DEEPEST:
-        return False
-    return b"0" * _DIGITS not in bare.translate(AS_ZEROS) or all(
-        len(number) == _DIGITS and int(number) <= _LARGEST for number in _LONG_NUMBER.findall(bare)
-    )
 
 
 def to_json(text: bytes) -> bytes:

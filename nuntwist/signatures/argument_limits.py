@@ -18,7 +18,7 @@ from typing import Any, Final
 from msgspec import inspect
 
 from nuntwist.client.values.models import Adapter
-from nuntwist.database.json_values import AS_STEPS, NO_BRACKETS, without_strings
+from nuntwist.database.json_limits import AS_STEPS, NO_BRACKETS, without_strings
 
 MAX_DEPTH: Final = 32
 MAX_ITEMS: Final = 25_000

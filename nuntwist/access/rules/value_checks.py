@@ -22,7 +22,8 @@ from nuntwist.access.rules.field_paths import (
 from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.base.log_entry import STAMP, VALUE, LogEntry, stamp_milliseconds
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.json_values import AS_ZEROS, parsed, plain_field, without_strings
+from nuntwist.database.json_limits import AS_ZEROS, without_strings
+from nuntwist.database.json_values import parsed, plain_field
 from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.queries.array_index import LIMITS, MAX_ELEMENTS, is_array, items_of
 from nuntwist.database.queries.field_index import parsed_once, sort_key_of_fields
