@@ -12,7 +12,7 @@ The *core* does no I/O, and runs in one thread. The JavaScript client has the sa
 - ``requests`` gives writes sequence numbers, keeps them in order, and retries pending requests.
 - ``presence`` restores the ephemeral keys after a reconnect.
 - ``state`` keeps the watches and their resume tokens, collects the changes for each watch, and
-  retries a forbidden one.
+  retries a forbidden one. ``subscription_groups`` finds the watches that a change concerns.
 - ``values`` declares the messages of the node (``Envelope`` and ``Body``).
 
 ``database``, ``watches`` and ``admin`` define each public call once, as a coroutine that waits for

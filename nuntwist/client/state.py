@@ -7,6 +7,9 @@ a subscription always holds the data as of its position, from which it can resum
 A subscription collects changes until its reader consumes them. It keeps only the latest value of
 each key, so a slow reader skips values and costs no more memory than the keys that it watches.
 
+A change visits only the subscriptions that it concerns: the watches whose pattern matches its key,
+and the live queries whose result holds that key.
+
 A ``watch`` request does not wait for the queued writes, although one of them may grant the right to
 watch. So a subscription that is forbidden is requested once more, when the writes have settled that
 were pending at its first request.
@@ -15,11 +18,10 @@ were pending at its first request.
 from __future__ import annotations
 
 import logging
-from collections import Counter, OrderedDict, deque
-from collections.abc import Callable, Iterator
+from collections import OrderedDict, deque
+from collections.abc import Callable, Hashable, Iterator, Reversible
 from functools import partial
-from itertools import chain
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec import Raw, json, structs
 
@@ -32,7 +34,8 @@ from nuntwist.client.errors import (
     error_of,
 )
 from nuntwist.client.requests import Requests
-from nuntwist.client.values import MISSING, Body, KeyValue, Move, matches
+from nuntwist.client.subscription_groups import Groups, PatternGroups
+from nuntwist.client.values import MISSING, Body, KeyValue, Move
 
 MAX_PATTERNS: Final = 100
 """The maximum number of patterns that a node accepts from a visitor in one ``watch`` request."""
@@ -43,6 +46,8 @@ MAX_MESSAGES: Final = 10_000
 MAX_MESSAGE_BYTES: Final = 64 << 20
 """The maximum number (``MAX_MESSAGES``) and total size in bytes of a listener's unread messages.
 When either is exceeded, the oldest messages are dropped."""
+_Receiver = TypeVar("_Receiver", bound="Subscription")
+_Update = TypeVar("_Update")
 _logger = logging.getLogger("nuntwist.client")
 
 
@@ -65,10 +70,21 @@ class Delta(NamedTuple):
     truncated: bool
 
 
+def _hashable(parameter: Any) -> Hashable:
+    """Convert a parameter of a request into a dictionary key that compares in the same way."""
+    if isinstance(parameter, dict):
+        return frozenset((name, _hashable(value)) for name, value in parameter.items())
+    if isinstance(parameter, list | tuple):
+        return tuple(map(_hashable, parameter))
+    scalar: Hashable = bytes(parameter) if isinstance(parameter, Raw) else parameter
+    return scalar
+
+
 class Subscription:
     """The base class of watches and listeners.
 
     :ivar query: the parameters of a live query or a query function; None for a key or a pattern.
+    :ivar target_id: equal for subscriptions with the same ``target``, which the node treats as one.
     :ivar window: the node's id for the result of that query; empty without one.
     :ivar position: the resume token to send after a reconnect. It is not updated while ``is_live``
         is true; ``SubscriptionState.position`` is the current token then.
@@ -82,6 +98,7 @@ class Subscription:
     def __init__(self, pattern: str, query: dict[str, Any] | None = None, since: str = "") -> None:
         self.pattern = pattern
         self.query = query
+        self.target_id = pattern, _hashable(query)
         self.window = ""
         self.position = since
         self.is_live = False
@@ -94,8 +111,8 @@ class Subscription:
         """The parameter of ``watch`` and ``unwatch`` that says what is watched."""
         return {"patterns": [self.pattern]} if self.query is None else {"query": self.query}
 
-    def move(self, move: Move) -> None:
-        """Apply an update of the subscription's window."""
+    def move(self, move: Move) -> bool:
+        """Apply an update of the subscription's window, and return whether that has changed it."""
         raise NotImplementedError
 
     def take(self, position: str) -> Any:
@@ -107,7 +124,10 @@ class Subscription:
 
 
 class Watch(Subscription):
-    """The watch of a key, of a pattern or of a live query."""
+    """The watch of a key, of a pattern or of a live query.
+
+    :ivar window_keys: the keys and prefixes in the result of a live query.
+    """
 
     def __init__(self, pattern: str, query: dict[str, Any] | None = None, since: str = "") -> None:
         super().__init__(pattern, query, since)
@@ -116,7 +136,7 @@ class Watch(Subscription):
         self._changes: dict[str, Raw] = {}
         self._added: set[str] = set()  # Keys in _changes that are new to the reader.
         self._order: list[str] = []
-        self._window_keys: set[str] = set()
+        self.window_keys: set[str] = set()
         self._prefixes: dict[str, int] = {}
         self._count: int | None = None
         self._is_truncated = False
@@ -136,21 +156,23 @@ class Watch(Subscription):
         self._is_reset |= reset
         self._knows_all |= reset
 
-    def put(self, entry: KeyValue) -> None:
-        """Record the latest value of a key that matches the pattern."""
+    def put(self, entry: KeyValue) -> bool:
+        """Record the latest value of a key that matches the pattern, or is in the result of the
+        live query. Return False if the watch has that version already."""
         key = entry.key
         versions = self._versions
         if not entry.value:
             self._drop(key)
-        elif self.query is None or key in self._window_keys:
-            if key not in versions:
-                if key not in self._changes and self._knows_all:
-                    self._added.add(key)
-            elif versions[key] == entry.version:
-                return
-            versions[key] = entry.version
-            # Without the copy, the value would keep its whole message in memory.
-            self._changes[key] = entry.value.copy()
+            return True
+        if key not in versions:
+            if key not in self._changes and self._knows_all:
+                self._added.add(key)
+        elif versions[key] == entry.version:
+            return False
+        versions[key] = entry.version
+        # Without the copy, the value would keep its whole message in memory.
+        self._changes[key] = entry.value.copy()
+        return True
 
     def _drop(self, key: str) -> None:
         if key not in self._versions and self._knows_all:
@@ -162,7 +184,7 @@ class Watch(Subscription):
         else:
             self._changes[key] = MISSING
 
-    def move(self, move: Move) -> None:
+    def move(self, move: Move) -> bool:
         """Update which keys are in the result of the live query, and their order."""
         order = move.keys
         if order is None:
@@ -171,14 +193,16 @@ class Watch(Subscription):
             for place, key in move.placed:
                 order.insert(place, key)
         window_keys = set(order)
-        for key in self._window_keys - window_keys:
+        for key in self.window_keys - window_keys:
             self._drop(key)
         prefixes = {name: count for name, count in self._prefixes.items() if name in window_keys}
         prefixes |= {level.prefix: level.count for level in move.prefixes}
         now = order, prefixes, move.count, move.truncated
-        self._has_news |= now != (self._order, self._prefixes, self._count, self._is_truncated)
+        is_new = now != (self._order, self._prefixes, self._count, self._is_truncated)
+        self._has_news |= is_new
         self._order, self._prefixes, self._count, self._is_truncated = now
-        self._window_keys = window_keys
+        self.window_keys = window_keys
+        return is_new
 
     @property
     def is_too_far_behind(self) -> bool:
@@ -228,11 +252,13 @@ class CallWatch(Subscription):
     def target(self) -> dict[str, Any]:
         return {"call": self.query}
 
-    def move(self, move: Move) -> None:
-        if move.digest != self.digest and (move.value or move.error):
-            self.digest = move.digest
-            # Without the copy, the value would keep its whole message in memory.
-            self._unread = structs.replace(move, value=move.value.copy())
+    def move(self, move: Move) -> bool:
+        if move.digest == self.digest or not (move.value or move.error):
+            return False
+        self.digest = move.digest
+        # Without the copy, the value would keep its whole message in memory.
+        self._unread = structs.replace(move, value=move.value.copy())
+        return True
 
     def take(self, position: str) -> Move | None:
         unread = self._unread
@@ -289,9 +315,12 @@ class SubscriptionState:
         self.position = ""
         self.is_connected = False
         self._asking = 0
-        self._by_pattern: dict[str, list[Subscription]] = {}
-        self._prefix_lengths: Counter[int] = Counter()
-        self._by_window: dict[str, list[Subscription]] = {}
+        self._by_target = Groups[Hashable, Subscription]()
+        self._listeners = PatternGroups[Listener]()
+        # These three hold only live subscriptions.
+        self._by_pattern = PatternGroups[Watch]()
+        self._by_window = Groups[str, Subscription]()
+        self._by_window_key = Groups[str, Watch]()
         self._changes: dict[str, KeyValue] = {}
         self._moves: list[Move] = []
         self._refused: dict[Subscription, None] = {}
@@ -300,15 +329,13 @@ class SubscriptionState:
         self._retried: set[Subscription] = set()  # Those that have waited on this connection.
 
     def __iter__(self) -> Iterator[Subscription]:
-        subscriptions = list(chain.from_iterable(self._by_pattern.values()))
-        return iter(subscriptions)
+        return iter([subscription for group in self._by_target.values() for subscription in group])
 
     def add(self, subscription: Subscription) -> None:
         """Begin a subscription, now or on the next connection."""
-        pattern = subscription.pattern
-        self._by_pattern.setdefault(pattern, []).append(subscription)
-        if pattern.endswith("*"):
-            self._prefix_lengths[len(pattern) - 1] += 1
+        self._by_target.join(subscription.target_id, subscription)
+        if isinstance(subscription, Listener):
+            self._listeners.join(subscription.pattern, subscription)
         if self.is_connected:
             self._request(subscription)
 
@@ -321,15 +348,10 @@ class SubscriptionState:
         self._forbidden.pop(subscription, None)
         self._retried.discard(subscription)
         self._suspend(subscription)
-        pattern = subscription.pattern
-        query = subscription.query
-        others = self._by_pattern[pattern]
-        others.remove(subscription)
-        if not others:
-            del self._by_pattern[pattern]
-        if pattern.endswith("*"):
-            self._prefix_lengths -= Counter([len(pattern) - 1])
-        if self.is_connected and all(other.query != query for other in others):
+        self._by_target.leave(subscription.target_id, subscription)
+        if isinstance(subscription, Listener):
+            self._listeners.leave(subscription.pattern, subscription)
+        if self.is_connected and subscription.target_id not in self._by_target:
             self._requests.ask("unwatch", subscription.target, lambda _: None)
         subscription.wake()
 
@@ -338,10 +360,18 @@ class SubscriptionState:
             return
         subscription.is_live = False
         subscription.position = self.position
+        for groups, name in self._places(subscription):
+            groups.leave(name, subscription)
+
+    def _places(self, subscription: Subscription) -> Iterator[tuple[Groups[str, Any], str]]:
+        """Yield the groups through which a live subscription gets its changes."""
         if subscription.window:
-            self._by_window[subscription.window].remove(subscription)
-            if not self._by_window[subscription.window]:
-                del self._by_window[subscription.window]
+            yield self._by_window, subscription.window
+        if isinstance(subscription, Watch):
+            if subscription.query is None:
+                yield self._by_pattern, subscription.pattern
+            for key in subscription.window_keys:
+                yield self._by_window_key, key
 
     # -- asking the node -----------------------------------------------------------------------
 
@@ -486,8 +516,8 @@ class SubscriptionState:
         if isinstance(subscription, Watch):
             subscription.begin(response.reset, self._changes)
         subscription.window = response.window
-        if response.window:
-            self._by_window.setdefault(response.window, []).append(subscription)
+        for groups, name in self._places(subscription):
+            groups.join(name, subscription)
         subscription.is_live = True
         subscription.has_begun = True
 
@@ -500,26 +530,37 @@ class SubscriptionState:
         if message.position:
             self._complete(message.position, {})
 
-    def _complete(self, position: str, touched: dict[Subscription, None]) -> None:
+    def _complete(self, position: str, begun: dict[Subscription, None]) -> None:
         """Apply the buffered changes to the watches, and wake their readers. The node has sent all
         changes up to the resume token ``position``.
 
-        :param touched: subscriptions whose readers are woken in any case.
+        :param begun: the subscriptions that have just become live.
         """
         changes = self._changes
         moves = self._moves
         self.position = position
         self._changes = {}
         self._moves = []
-        for move in moves:
-            for watch in self._by_window.get(move.id, ()):
-                watch.move(move)
-                touched[watch] = None
-        for key, entry in changes.items():
-            for subscription in self._matching(key):
-                if subscription.is_live and isinstance(subscription, Watch):
-                    subscription.put(entry)
+        touched = dict(begun)
+
+        def offer(
+            group: Reversible[_Receiver],
+            apply: Callable[[_Receiver, _Update], bool],
+            update: _Update,
+        ) -> None:
+            # For a new subscription, the node repeats what the others in its group already have.
+            # They joined earlier and are equally current, so if one has it, the rest do too.
+            for subscription in reversed(group):
+                if apply(subscription, update):
                     touched[subscription] = None
+                elif subscription not in begun:
+                    return
+
+        for move in moves:
+            offer(self._by_window.get(move.id, ()), self._move, move)
+        for key, entry in changes.items():
+            for group in (*self._by_pattern.matching(key), self._by_window_key.get(key, ())):
+                offer(group, Watch.put, entry)
         for subscription in touched:
             if isinstance(subscription, Watch) and subscription.is_too_far_behind:
                 reason = "the reader of this watch is too far behind; watch again from its position"
@@ -527,19 +568,21 @@ class SubscriptionState:
             else:
                 subscription.wake()
 
+    def _move(self, subscription: Subscription, move: Move) -> bool:
+        if not isinstance(subscription, Watch):
+            return subscription.move(move)
+        before = subscription.window_keys
+        is_new = subscription.move(move)
+        for key in before - subscription.window_keys:
+            self._by_window_key.leave(key, subscription)
+        for key in subscription.window_keys - before:
+            self._by_window_key.join(key, subscription)
+        return is_new
+
     def heard(self, message: Body) -> None:
         """Handle a ``message`` notification."""
-        for subscription in self._matching(message.key):
-            if isinstance(subscription, Listener):
-                subscription.hear(message)
-                subscription.wake()
-
-    def _matching(self, key: str) -> list[Subscription]:
-        """Find the subscriptions whose pattern matches a key, with one look-up per prefix
-        length."""
-        found = [] if key.endswith("*") else [*self._by_pattern.get(key, ())]
-        for length in self._prefix_lengths:
-            pattern = key[:length] + "*"
-            if length <= len(key) and pattern in self._by_pattern and matches(pattern, key):
-                found += self._by_pattern[pattern]
-        return found
+        # A reader that is woken may close its listener, so copy the groups first.
+        listeners = [each for group in self._listeners.matching(message.key) for each in group]
+        for listener in listeners:
+            listener.hear(message)
+            listener.wake()

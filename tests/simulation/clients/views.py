@@ -32,13 +32,13 @@ class View(Watch):
         if reset:
             self._latest.clear()
 
-    def put(self, entry: KeyValue) -> None:
-        super().put(entry)
+    def put(self, entry: KeyValue) -> bool:
         if entry.value and entry.version is not None:
             before = self._latest.get(entry.key, entry.version)
             if index_of(before) > index_of(entry.version):
                 self._problem = f"was sent {entry.key} {entry.version} after {before}"
             self._latest[entry.key] = entry.version
+        return super().put(entry)
 
     def read(self, position: str) -> bool:
         """Bring the copy up to date, and return whether the watch had an update.

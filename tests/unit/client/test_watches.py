@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import random
+from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
 import pytest
 
@@ -14,6 +16,7 @@ from nuntwist.operations.watches import MAX_VISITOR_PATTERNS
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.json_node import node
 from tests.support.memory_nodes.memory_client import MemoryDatabase
+from tests.support.work import count_calls
 
 __all__ = ["node"]
 
@@ -208,3 +211,62 @@ def test_a_window_without_a_limit_says_when_it_overflows(
     db.set("m/late", 0)
     assert other.watch("m/*", order_by=".", reverse=reverse).next().truncated
     assert not other.watch("m/*", order_by=".", limit=1_000).next().truncated
+
+
+@pytest.mark.parametrize(
+    "options_of",
+    [
+        lambda number: {"order_by": "rank", "equal": number},
+        lambda number: {"order_by": "rank", "to": 1_000 + number, "limit": 3},
+        lambda number: {"limit": 3},
+    ],
+    ids=["other keys", "the same keys", "the same query"],
+)
+def test_opening_live_queries_takes_linear_work(
+    db: MemoryDatabase, options_of: Callable[[int], dict[str, Any]]
+) -> None:
+    db.set_many({f"c/{number:03}": {"rank": number} for number in range(400)})
+    db.query("c/*", order_by="rank", limit=1)
+
+    def open_and_close(count: int) -> None:
+        watches = [db.watch("c/*", **options_of(number)) for number in range(count)]
+        assert all(watch.next() for watch in watches)
+        for watch in watches:
+            watch.close()
+        db.driver.run()
+
+    few = count_calls(lambda: open_and_close(40), client.__name__)
+    assert count_calls(lambda: open_and_close(400), client.__name__) < 11 * few
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_overlapping_watches_each_hold_the_current_result(
+    db: MemoryDatabase, other: MemoryDatabase, seed: int
+) -> None:
+    rng = random.Random(seed)
+    kinds: list[dict[str, Any]] = [
+        {},
+        {"limit": 2},
+        {"order_by": ".", "limit": 3},
+        {"from_": "c/2"},
+    ]
+    watches: list[tuple[Any, Any, dict[str, Any]]] = []
+    for _ in range(150):
+        if rng.random() < 0.1:
+            db.driver.cut()
+        for _ in range(rng.randrange(3)):
+            key = f"c/{rng.randrange(5)}"
+            if rng.random() < 0.3:
+                other.remove(key)
+            else:
+                other.set(key, rng.randrange(9))
+        db.driver.is_cut = False
+        if len(watches) > 6:
+            watches.pop(rng.randrange(len(watches)))[0].close()
+        options = rng.choice(kinds)
+        watch = db.watch("c/*", **options)
+        watches.append((watch, watch.next(), options))
+        for watch, view, options in watches:
+            with suppress(TimeoutError):
+                watch.next(timeout=0.01)
+            assert list(view.items()) == list(other.query("c/*", **options).items())
