@@ -81,11 +81,13 @@ class PrefixObserver(Protocol):
 class SortedIndex:
     """A sorted index. Each *item* is a byte string: a key, or a sort key followed by a key.
 
+    :ivar prefix: a prefix that all keys of the index share.
     :ivar is_complete: whether the index has been built; it must not be read until then.
     :ivar followers: the followers, by the prefix of the items that they follow.
     """
 
     def __init__(self) -> None:
+        self.prefix = b""
         self._items = _Items()
         self._frozen_size = 0
         self._lengths = PrefixLengths()

@@ -20,6 +20,7 @@ from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.queries.overlay import IndexOverlay
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind
+from nuntwist.operations.context.changed_keys import ChangedKeys
 from nuntwist.operations.writes.attachments import Attachment, file_field
 from nuntwist.operations.writes.plan import Author, ValidatorTime
 from nuntwist.operations.writes.rule_checks import with_node_fields
@@ -45,8 +46,7 @@ class OwnWrites:
         self._rules = author.rules_in(database)
         # The last write of each changed key; None if only its counts have changed.
         self._writes: dict[bytes, Write | None] = {}
-        # The key of each change in order, from which an overlay catches up.
-        self._changes: list[bytes] = []
+        self._changes = ChangedKeys()
         self._values: dict[bytes, bytes | None] = {}
         # For each index and pattern, how many changes `is_order_known` has examined.
         self._examined: dict[tuple[SortedIndex, bytes], int] = {}
@@ -62,7 +62,7 @@ class OwnWrites:
         for key in (write.key, *counting_keys):
             self._writes.setdefault(key, None)
             self._values.pop(key, None)
-            self._changes.append(key)
+            self._changes.add(key)
 
     def value_of(self, key: bytes) -> bytes | None:
         """Return the text that a changed key would store now; None if it would not exist.
@@ -75,16 +75,17 @@ class OwnWrites:
 
     def view_of(self, stored: SortedIndex) -> SortedIndex:
         """Return an index as it would be after the writes so far."""
-        if not self._changes:
+        changes = self._changes.under(stored.prefix)
+        if not changes:
             return stored
         if stored not in self._overlays:
             self._overlays[stored] = IndexOverlay(stored)
         overlay = self._overlays[stored]
         # The key index needs no fields, and the counts are computed from it.
         value_of = self._given_value if stored is self._database.key_index else self.value_of
-        for key in dict.fromkeys(self._changes[overlay.change_count :]):
+        for key in dict.fromkeys(changes[overlay.change_count :]):
             overlay.write(key, self._database.value(key), value_of(key))
-        overlay.change_count = len(self._changes)
+        overlay.change_count = len(changes)
         return overlay
 
     def is_order_known(self, selection: Selection, validators: Validators) -> bool:
@@ -94,16 +95,17 @@ class OwnWrites:
         if not query.paths:
             return True
         uses_file = any(path[:1] == (FILE_FIELD,) for path in query.paths)
+        changes = self._changes.under(query.prefix)
         examined = self._examined.get((index, query.prefix), 0)
-        for key in dict.fromkeys(self._changes[examined:]):
+        for key in dict.fromkeys(changes[examined:]):
             write = self._writes[key]
-            if not isinstance(write, StagedSet) or not key.startswith(query.prefix):
+            if not isinstance(write, StagedSet):
                 continue
             if uses_file and self._has_incomplete_file(key):
                 return False
             if self._is_moved_by_validator(write, index, validators):
                 return False
-        self._examined[index, query.prefix] = len(self._changes)
+        self._examined[index, query.prefix] = len(changes)
         return True
 
     def _has_incomplete_file(self, key: bytes) -> bool:
