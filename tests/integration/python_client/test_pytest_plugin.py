@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import httpx
+import psutil
 import pytest
 
 from nuntwist.client import Forbidden, Invalid, NotFound, connect
@@ -317,3 +319,45 @@ def test_the_fixture_creates_visitors_with_roles_for_testing_rules(tmp_path: Pat
         assert {guest.status, ann.status, moderator.status} == {"closed"}
     finally:
         node.stop()
+
+
+@pytest.mark.parametrize(
+    ("env_file", "env", "expected"),
+    [
+        ("", {}, "os"),
+        ("NUN_DURABILITY=disk", {}, "os"),
+        ("", {"NUN_DURABILITY": "disk"}, "disk"),
+    ],
+)
+def test_a_test_node_waits_for_the_disk_only_if_the_test_asks_for_it(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    env_file: str,
+    env: dict[str, str],
+    expected: str,
+) -> None:
+    monkeypatch.setenv("NUN_DURABILITY", "interval")
+    app = tmp_path / "app"
+    (app / "public").mkdir(parents=True)
+    (app / "rules.toml").touch()
+    (app / ".env").write_text(env_file)
+    others = set(psutil.Process().children())
+    node = TemporaryNode(tmp_path, app, env)
+    try:
+        (child,) = set(psutil.Process().children()) - others
+        assert child.environ()["NUN_DURABILITY"] == expected
+    finally:
+        node.stop()
+
+
+def test_a_test_node_hashes_and_seals_its_secrets_cheaply(tmp_path: Path) -> None:
+    node = TemporaryNode(tmp_path)
+    try:
+        with node.database() as database:
+            database.set_rules("")
+            database.visitor("ann")
+            log = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
+    finally:
+        node.stop()
+    costs = set(re.findall(rb"\$([\w-]+)\$ln=(\d+),", log))
+    assert [cost for _, cost in costs] == [b"1", b"1"]
