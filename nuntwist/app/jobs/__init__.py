@@ -4,6 +4,7 @@
 
 - ``runner``        starts the jobs that are due, and ends their runs
 - ``queue``         chooses the job that starts next
+- ``rounds``        lets short jobs share a commit
 - ``runs``          calls the function of a job
 - ``outcomes``      stores the start and the end of each run: retries, failures and repetitions
 - ``operations``    builds the runners; lists, retries and discards jobs for the admin

@@ -22,6 +22,7 @@ from twisted.python.failure import Failure
 from nuntwist.app.execution.executor import Executor, NotStarted
 from nuntwist.app.jobs.outcomes import Outcomes, runs_alone
 from nuntwist.app.jobs.queue import SLICE_JOBS, JobQueue, QueuedJob
+from nuntwist.app.jobs.rounds import Rounds
 from nuntwist.app.jobs.runs import JobAttempt, RunStage, thread_name
 from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
@@ -36,6 +37,8 @@ from nuntwist.sessions.identity import JobRun
 REVIEW_SECONDS: Final = 1.0
 """The maximum seconds between two calls of ``Runner._review``, which starts due jobs. The periodic
 call detects a new database, a log that has room again, and a jump of the clock."""
+MIN_WAKE_SECONDS: Final = 0.001
+"""The shortest wait for a deadline, because a timer may fire slightly early."""
 SET_BACK_SECONDS: Final = 0.5
 """The wall clock is considered to have been set back if it has fallen behind the monotonic clock by
 this many seconds."""
@@ -84,6 +87,7 @@ class Runner:
         # The database whose jobs are queued; None if the queue must be rebuilt.
         self._database: StoredDatabase | None = None
         self._queue = JobQueue()
+        self._rounds = Rounds()
         # The stored jobs that are not queued yet, earliest first. They are queued in slices, so
         # that a new primary with many jobs serves its clients and peers meanwhile.
         self._unqueued: Iterator[DueJob] = iter(())
@@ -113,7 +117,7 @@ class Runner:
         them as failed attempts. Call this just before the node steps down as primary or stops."""
         for run in tuple(self.running.values()):
             if run.stage is RunStage.ENDED:
-                self._review_run(run)
+                self._review_run(run, may_store=True)
                 continue
             if self._is_stored(run) and self._database and self._journal.refusal is None:
                 self._outcomes.released(self._database, run.entry)
@@ -247,8 +251,11 @@ class Runner:
         cancel_timer(self._timer)
         if self._isolation.owner is self:
             self._isolation.owner = None
+        round_seconds = self._rounds.remaining_seconds(self._clock.seconds())
+        if round_seconds:
+            self._wake(max(round_seconds, MIN_WAKE_SECONDS))
         for run in tuple(self.running.values()):
-            self._review_run(run)
+            self._review_run(run, may_store=not round_seconds)
         database = self._writer.catalogue.by_name.get(self._name)
         if self._leads():
             self._wake(REVIEW_SECONDS)
@@ -259,20 +266,23 @@ class Runner:
         may_start = self._journal.refusal is None and self._may_start
         if may_start and self._oversight.hold_restored_jobs():
             self._update_queue(database)
-            self._store_starts(database)
+            self._store_starts(database, awaits_round=round_seconds > 0)
         self._launch_next()
 
-    def _review_run(self, run: JobAttempt) -> None:
+    def _review_run(self, run: JobAttempt, *, may_store: bool) -> None:
         is_obsolete = run.stage is RunStage.STORED and not self._is_stored(run)
         if is_obsolete or not self._is_current():
             self._drop(run)
             return
         remaining = run.remaining_seconds(self._clock.seconds())
         if run.stage is RunStage.RUNNING and remaining > 0:
-            self._wake(min(max(remaining, 0.001), REVIEW_SECONDS))
+            self._wake(min(max(remaining, MIN_WAKE_SECONDS), REVIEW_SECONDS))
         elif run.stage is RunStage.RUNNING:
             run.cancel(Failure(TimeoutError(f"the job ran for over {run.job.timeout:g} s")))
-        if run.stage is RunStage.ENDED and self._database and self._journal.refusal is None:
+        if run.stage is not RunStage.ENDED:
+            return
+        run.ended_at = min(run.ended_at, self._clock.seconds())
+        if may_store and self._database and self._journal.refusal is None:
             self._store_end(self._database, run)
             self._drop(run)
 
@@ -292,7 +302,8 @@ class Runner:
             return
         del self.running[key]
         if run.stage is not RunStage.STORED:
-            remaining = max(0.0, min(run.job.timeout, run.remaining_seconds(self._clock.seconds())))
+            ended_at = min(run.ended_at, self._clock.seconds())
+            remaining = max(0.0, min(run.job.timeout, run.remaining_seconds(ended_at)))
             seconds = run.job.timeout - remaining
             self._writer.counters.note_call(self._name, "job", run.job.name, seconds)
         run.cancel()
@@ -330,9 +341,12 @@ class Runner:
         if (next_due := self._queue.advance(now)) is not None:
             self._wake(max(0, next_due - now) / 1000.0)
 
-    def _store_starts(self, database: StoredDatabase) -> None:
+    def _store_starts(self, database: StoredDatabase, *, awaits_round: bool) -> None:
         """Record the start of as many due jobs as the concurrency limits allow. These log entries
-        are committed together, before any of the jobs is called."""
+        are committed together, before any of the jobs is called.
+
+        :param awaits_round: whether to start only a job that must run alone.
+        """
         isolation = self._isolation
         if isolation.owner is not None:
             return
@@ -347,8 +361,12 @@ class Runner:
         # Any other suspect gets an application process of its own, so no job waits for it.
         if waiting is not None and len(self.running) < MAX_RUNNING and self._may_run(waiting.name):
             self._store_start(database, waiting)
-        while self._journal.refusal is None and (queued := self._choose()):
+        runs = []
+        while not awaits_round and self._journal.refusal is None and (queued := self._choose()):
             self._store_start(database, queued)
+            runs.append(self.running[queued.key])
+        if runs:
+            self._rounds.begin(runs, self._clock.seconds())
 
     def _is_in_node(self, job: Job) -> bool:
         return job.is_async or self._executor.is_in_node
@@ -381,6 +399,7 @@ class Runner:
         until this node is no longer primary."""
         waiting = next((run for run in self.running.values() if run.stage is RunStage.STORED), None)
         if waiting is not None and self._is_committed(waiting):
+            self._rounds.note_commit(waiting, self._clock.seconds())
             driver = LocalDriver(
                 requests=self._requests,
                 name=self._name,

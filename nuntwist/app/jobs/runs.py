@@ -53,6 +53,7 @@ class JobAttempt:
     :param entry: the job, as it was stored at the start of this run.
     :param on_end: is called when the function has returned or raised an exception.
     :ivar successors: the keys of the jobs that this run has scheduled for the same function.
+    :ivar ended_at: the monotonic time at which the runner has first seen that the run has ended.
     :ivar failure: why an ended run has failed; None if it has succeeded or was cancelled.
     """
 
@@ -65,6 +66,7 @@ class JobAttempt:
         self.id = records.id_of(entry[KEY], self.header)
         self.successors: set[bytes] = set()
         self.stage = RunStage.STORED
+        self.ended_at = math.inf
         self._deadline = math.inf
         self.failure: Failure | None = None
         self._executor = executor
