@@ -78,13 +78,9 @@ export class Outbox {
   #added = new Set();
   /** The writes whose last change IndexedDB has not committed. @type {Set<Stored>} */
   #unsaved = new Set();
-  /** The writes in `#unsaved` that have changed since the last `#flush`.
+  /** The writes in `#unsaved` whose last change `#flush` has not begun to save.
    * @type {Set<Stored>} */
   #changed = new Set();
-  /** The writes in `#unsaved` that have only a new value. They are saved when no transaction is
-   * running, because a drag can make more calls than IndexedDB can commit.
-   * @type {Set<Stored>} */
-  #revised = new Set();
   #runningSaves = 0;
   #willFlush = false;
   /** While IndexedDB fails, the timer of the next attempt. Changes go to the journal meanwhile.
@@ -192,10 +188,7 @@ export class Outbox {
     params.value = value;
     if (!stored) return true;
     stored.isRevised = true;
-    stored.version++;
-    this.#unsaved.add(stored);
-    this.#revised.add(stored);
-    this.#flushSoon();
+    this.#change(stored, stored.state);
     return true;
   }
 
@@ -408,7 +401,6 @@ export class Outbox {
     if (state === "deleted") this.#stored.delete(stored.call.params);
     this.#unsaved.add(stored);
     this.#changed.add(stored);
-    this.#revised.delete(stored);
     this.#flushSoon();
   }
 
@@ -419,24 +411,25 @@ export class Outbox {
     this.#willFlush = true;
   }
 
+  /** Begin to save the changes. A new write never waits, because it may already be sent and shown.
+   * Changes of existing records wait for the running transactions, and then share one, because a
+   * drag or a burst of responses makes more of them than IndexedDB can commit singly. */
   #flush() {
     this.#willFlush = false;
     const canAdd = this.#owner && (this.#isAway || !this.#isUnsure);
-    for (const request of canAdd ? this.#added : []) {
+    const added = canAdd ? [...this.#added] : [];
+    for (const request of added) {
       const stored = this.#newStored(request);
       this.#added.delete(request);
       this.#stored.set(request.params, stored);
       this.#unsaved.add(stored);
       this.#changed.add(stored);
     }
-    if (!this.#runningSaves || this.#isAway || this.#retry) {
-      for (const stored of this.#revised) this.#changed.add(stored);
-      this.#revised.clear();
-    }
+    this.#updateLock();
+    const isUrgent = added.length > 0 || this.#isAway || this.#retry;
+    if (!this.#changed.size || (this.#runningSaves && !isUrgent)) return;
     const changed = this.#changed;
     this.#changed = new Set();
-    this.#updateLock();
-    if (!changed.size) return;
     if (!this.#retry) this.#save(changed).catch((error) => this.#fail(error));
     if (this.#retry || this.#isAway) this.#fallBack(changed);
   }
@@ -460,7 +453,7 @@ export class Outbox {
       await withRetry(() => transact(run, { durability: isStrict ? "strict" : "default" }));
     } finally {
       this.#runningSaves--;
-      if (this.#revised.size) this.#flushSoon();
+      if (this.#changed.size) this.#flushSoon();
     }
     for (const [stored, version] of versions) {
       stored.isCommitted = true;

@@ -272,6 +272,61 @@ def test_a_write_is_marked_as_sent_before_it_is_sent(profile: Profile) -> None:
     assert tab.reload('await start("up"); await drained(); return db.get("free/@/n")') == 1
 
 
+COUNT_TRANSACTIONS = """await start("up"); await db.set("free/@/first", 0); await drained();
+const { transaction } = IDBDatabase.prototype;
+window.saves = 0;
+IDBDatabase.prototype.transaction = function (...all) {
+  if (all[1] === "readwrite") saves++;
+  return transaction.apply(this, all);
+};"""
+# A transaction that keeps reading makes all later ones wait, until `isHeld` is cleared.
+HOLD_STORAGE = """window.isHeld = true;
+await new Promise((resolve) => {
+  indexedDB.open("nuntwist outbox").onsuccess = ({ target: { result } }) => {
+    const store = result.transaction("writes").objectStore("writes");
+    const read = () => (isHeld ? (store.count().onsuccess = read) : result.close());
+    resolve(read());
+  };
+});
+// The outbox must not give up on the storage meanwhile, however slow the machine is.
+window.setInterval = () => {};"""
+RESPONSES = """window.responses = 0;
+sockets.at(-1).addEventListener("message", () => responses++);"""
+
+
+def test_a_burst_of_responses_shares_one_transaction(profile: Profile) -> None:
+    tab = profile.tab(
+        f"""{COUNT_TRANSACTIONS} {HOLD_STORAGE} {RESPONSES}
+        window.writes = Array.from({{ length: 128 }}, () => db.increment("free/@/n"));
+        await until(() => responses >= 64);"""
+    )
+    # Each response has deleted one record, and has asked to mark another as sent.
+    assert tab.run("return saves") == 1
+    script = 'isHeld = false; await Promise.all(writes); await drained(); return db.get("free/@/n")'
+    assert tab.run(script) == 128
+
+
+def test_a_new_write_is_sent_and_stored_without_waiting_for_a_transaction(profile: Profile) -> None:
+    tab = profile.tab(f"{COUNT_TRANSACTIONS} {HOLD_STORAGE}")
+    script = """const counts = [];
+    for (const id of [1, 2, 3]) await db.set(`free/@/${id}`, id).then(() => counts.push(saves));
+    return counts"""
+    assert tab.run(script) == [1, 2, 3]
+
+
+def test_a_reload_keeps_the_changes_that_wait_for_a_transaction(profile: Profile) -> None:
+    tab = profile.tab(
+        f"""{COUNT_TRANSACTIONS} await change("down");
+        const aborting = new AbortController();
+        outcome(db.increment("free/@/n", 1000, {{ signal: aborting.signal }})); await stored(1);
+        {HOLD_STORAGE}
+        db.increment("free/@/n"); await until(() => saves === 2);
+        aborting.abort();"""
+    )
+    assert tab.run("return saves") == 2
+    assert tab.reload('await start("up"); await drained(); return db.get("free/@/n")') == 1
+
+
 def test_a_write_that_never_arrived_is_applied_after_more_than_half_an_hour(
     profile: Profile,
 ) -> None:
