@@ -4,7 +4,7 @@ import { abortReason, failure, invalid } from "./errors.js";
 import { KeyMap } from "./maps.js";
 import { fieldAt } from "./order.js";
 import { byStamp, checkRoom } from "./requests.js";
-import { cloneOf, copyOf, isObject, REMOVE, rounded } from "./values.js";
+import { cloneOf, copyOf, isObject, isSameJson, REMOVE, rounded } from "./values.js";
 import { writeKindOf } from "./write_kinds.js";
 
 /** @import { Operation, Options } from "./nuntwist.js" */
@@ -260,8 +260,7 @@ export class Pending {
     this.#before.clear();
     return touched.map(([key, before]) => {
       const value = this.valueOf(key);
-      const hasChanged = value !== before && JSON.stringify(value) !== JSON.stringify(before);
-      return { key, value, hasChanged };
+      return { key, value, hasChanged: !isSameJson(value, before) };
     });
   }
 
@@ -411,7 +410,7 @@ export class Updates {
    * @param {(value: any) => any} change @param {Operation} guess @param {Queue} queue
    * @returns {(value: any) => Promise<any>} */
   #guessing(change, guess, queue) {
-    /** @type {{text: string, result: Promise<any>} | undefined} */
+    /** @type {{value: any, result: Promise<any>} | undefined} */
     let last;
     /** @param {any} value */
     const compute = async (value) => {
@@ -434,8 +433,7 @@ export class Updates {
       return next;
     };
     return (value) => {
-      const text = JSON.stringify([value, value === undefined]);
-      if (last?.text !== text) last = { text, result: compute(value) };
+      if (!last || !isSameJson(last.value, value)) last = { value, result: compute(value) };
       return last.result;
     };
   }

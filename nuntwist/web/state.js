@@ -2,7 +2,7 @@
 
 import { isTemporary } from "./errors.js";
 import { KeyMap, MultiMap, PatternMap } from "./maps.js";
-import { levelsOf } from "./values.js";
+import { isSameJson, levelsOf } from "./values.js";
 
 /** @import { Cache } from "./cache.js" */
 /** @import { ClientConnection } from "./connection.js" */
@@ -302,7 +302,7 @@ export class SubscriptionState {
       // Compare the values as well as the versions: if the node's log was replaced, as by a
       // restore, the same version can have a different value.
       const hasSameVersion = known && known.version === change.version;
-      if (!hasSameVersion || JSON.stringify(known) !== JSON.stringify(change)) this.#put(change);
+      if (!hasSameVersion || !isSameJson(known, change)) this.#put(change);
     }
     for (const window of windows) this.#move(window);
   }

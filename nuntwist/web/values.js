@@ -27,8 +27,35 @@ export const cloneOf = (value) => {
   if (Array.isArray(value)) return value.map(cloneOf);
   if (!isObject(value)) return value;
   const clone = { ...value };
-  for (const name of Object.keys(clone)) clone[name] = cloneOf(clone[name]);
+  // Unlike `Object.keys`, this loop allocates nothing, which counts in a large value.
+  for (const name in clone) {
+    const field = clone[name];
+    if (typeof field === "object" && Object.hasOwn(clone, name)) clone[name] = cloneOf(field);
+  }
   return clone;
+};
+
+/** Whether two JSON values would have the same text. This skips the parts that they share, as a
+ * value does with the result of a merge, and stops at the first difference. Its plain loops leave
+ * little garbage, whose collection is the main cost of a large value.
+ * @param {any} left @param {any} right @returns {boolean} */
+export const isSameJson = (left, right) => {
+  if (left === right) return true;
+  if (Array.isArray(left)) {
+    if (!Array.isArray(right) || left.length !== right.length) return false;
+    for (let place = 0; place < left.length; place++) {
+      if (!isSameJson(left[place], right[place])) return false;
+    }
+    return true;
+  }
+  if (!isObject(left) || !isObject(right)) return false;
+  const rightNames = Object.keys(right);
+  let place = 0;
+  for (const name in left) {
+    if (name !== rightNames[place] && !Object.hasOwn(left, name)) continue;
+    if (name !== rightNames[place++] || !isSameJson(left[name], right[name])) return false;
+  }
+  return place === rightNames.length;
 };
 
 /** The JSON text of a value. Lone surrogates, which the server rejects, become U+FFFD.
@@ -146,6 +173,12 @@ const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|\d[\d.e+-]*/gi;
 /** The significant digits of a number. @param {string} text */
 const digitsOf = (text) => text.replace(/e.*|\./gi, "").match(/[1-9](?:\d*[1-9])?/)?.[0];
 
+/** Whether JavaScript keeps all digits of a number. @param {string} text */
+const isExact = (text) => {
+  const kept = String(Number(text));
+  return kept === text || digitsOf(kept) === digitsOf(text);
+};
+
 /** Parse a message of the server, and add its entries with rounded numbers to `rounded`.
  * @param {string} text */
 export const decode = (text) => {
@@ -156,15 +189,13 @@ export const decode = (text) => {
     params?.changes ?? result?.entries ?? [result ?? error?.data];
   // Not every JSON.parse exposes the source digits. So parse a copy in which each inexact number is
   // replaced by a marker, and compare the entries.
-  const exact = entriesOf(
-    JSON.parse(
-      text.replace(STRING_OR_NUMBER, (token) =>
-        token[0] === '"' || digitsOf(token) === digitsOf(String(Number(token))) ? token : "1e999",
-      ),
-    ),
+  const marked = text.replace(STRING_OR_NUMBER, (token) =>
+    token[0] === '"' || isExact(token) ? token : "1e999",
   );
+  if (marked === text) return message;
+  const exact = entriesOf(JSON.parse(marked));
   entriesOf(message).forEach((entry, place) => {
-    if (JSON.stringify(entry) !== JSON.stringify(exact[place])) rounded.add(entry);
+    if (!isSameJson(entry, exact[place])) rounded.add(entry);
   });
   return message;
 };
@@ -172,16 +203,25 @@ export const decode = (text) => {
 /** Whether a JSON value is an object. @param {any} value */
 export const isObject = (value) => value && typeof value === "object" && !Array.isArray(value);
 
-/** Merge a patch into a value as the server does (RFC 7396).
+const ORDINARY_FIELD = { configurable: true, enumerable: true, writable: true };
+
+/** Merge a patch into a value as the server does (RFC 7396). Only the objects that change are
+ * copied, so applying a pending patch to a value that already has it costs only the patch.
  * @param {any} value @param {any} patch @returns {any} */
 export const merged = (value, patch) => {
-  if (!isObject(patch)) return patch;
-  const fields = new Map(isObject(value) ? Object.entries(value) : []);
+  if (!isObject(patch)) return isSameJson(value, patch) ? value : patch;
+  const original = isObject(value) ? value : {};
+  let result = original;
   for (const [name, field] of Object.entries(patch)) {
-    if (field === null) fields.delete(name);
-    else fields.set(name, merged(fields.get(name), field));
+    const before = Object.hasOwn(original, name) ? original[name] : undefined;
+    const after = field === null ? undefined : merged(before, field);
+    if (after === before) continue;
+    if (result === original) result = { ...original };
+    if (after === undefined) delete result[name];
+    // An assignment to a field with the name `__proto__` would replace the prototype.
+    else Object.defineProperty(result, name, { ...ORDINARY_FIELD, value: after });
   }
-  return Object.fromEntries(fields);
+  return result;
 };
 
 /** Compare keys by code point, as the server does. The operator `<` compares units of UTF-16.

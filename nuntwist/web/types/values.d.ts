@@ -9,6 +9,11 @@ export declare const REPORT_WRITE: unique symbol;
 export declare const random: (fill?: (bytes: any) => unknown) => string;
 /** Copy a JSON value. React Native has no `structuredClone`. @param {any} value @returns {any} */
 export declare const cloneOf: (value: any) => any;
+/** Whether two JSON values would have the same text. This skips the parts that they share, as a
+ * value does with the result of a merge, and stops at the first difference. Its plain loops leave
+ * little garbage, whose collection is the main cost of a large value.
+ * @param {any} left @param {any} right @returns {boolean} */
+export declare const isSameJson: (left: any, right: any) => boolean;
 /** The JSON text of a value. Lone surrogates, which the server rejects, become U+FFFD.
  * @param {any} value */
 export declare const encode: (value: any) => string;
@@ -44,7 +49,8 @@ export declare const rounded: WeakSet<object>;
 export declare const decode: (text: string) => any;
 /** Whether a JSON value is an object. @param {any} value */
 export declare const isObject: (value: any) => any;
-/** Merge a patch into a value as the server does (RFC 7396).
+/** Merge a patch into a value as the server does (RFC 7396). Only the objects that change are
+ * copied, so applying a pending patch to a value that already has it costs only the patch.
  * @param {any} value @param {any} patch @returns {any} */
 export declare const merged: (value: any, patch: any) => any;
 /** Compare keys by code point, as the server does. The operator `<` compares units of UTF-16.
