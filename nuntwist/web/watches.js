@@ -2,11 +2,16 @@
 //
 // A `watch` request can overtake a pending write that grants its right, such as joining a room. So
 // `refuse` retries a forbidden watch when those writes have settled.
+//
+// Each call of a callback gets a Map and a Set of its own, so its cost grows with the result and
+// the pending writes. If each of n responses or changes caused a call, they would take quadratic
+// time. So a pause of proportional length follows each `notify`, during which `notifySoon` collects
+// them. This keeps the callbacks to a constant share of the time, whatever they do with each row.
 
 import { invalid, isAboutRights, NuntwistError, safely } from "./errors.js";
 import { MultiMap } from "./maps.js";
 import { MAX_IN_WINDOW } from "./state.js";
-import { cloneOf, compare, copyOf, encode, encodeWhere } from "./values.js";
+import { cloneOf, compare, copyOf, encode, encodeWhere, isSameJson } from "./values.js";
 import { KeyView, PatternView, QueryView } from "./views.js";
 
 /** @import { OnCallError, OnError, OnResult, Query } from "./nuntwist.js" */
@@ -34,6 +39,13 @@ import { KeyView, PatternView, QueryView } from "./views.js";
 
 /** Background tabs get no animation frames, so their watches are called after this time. */
 const NO_FRAME_MS = 100;
+/** The pause after `notify` lasts this long for each row of the results that it has updated. A
+ * result of 10,000 rows can thus still change in every frame. */
+const PAUSE_PER_ROW_MS = 0.001;
+/** It lasts this much longer for each pending write, which must be predicted and sorted again. */
+const PAUSE_PER_WRITE_MS = 0.01;
+/** A shorter pause is skipped, because a timer cannot measure it. */
+const MIN_PAUSE_MS = 1;
 /** A watch that is forbidden, and waits for earlier writes, reports the refusal after this time. */
 const REPORT_REFUSAL_MS = 5_000;
 /** Until then it is retried this often if writes keep settling, because the one that grants the
@@ -106,6 +118,12 @@ export class Watches {
   #marked = new Set();
   /** Cancels the call of `notify` that waits for a frame. @type {(() => void) | undefined} */
   #cancelFrame;
+  /** The timer that ends the pause. @type {ReturnType<typeof setTimeout> | undefined} */
+  #pause;
+  /** Whether a call of `notify` waits for the end of the pause. */
+  #isPostponed = false;
+  /** The number of rows in the results that the running `notify` has updated. */
+  #updatedRows = 0;
   #isNotifying = false;
   /** The error that ended all watches. No new watch can begin while it is set.
    * @type {NuntwistError | undefined} */
@@ -176,8 +194,8 @@ export class Watches {
     const name = query ? JSON.stringify(query, null, " ") : pattern;
     /** The last result, if one was shown. @type {[any] | undefined} */
     let shown;
-    /** The JSON text of the metadata of the last result. */
-    let lastMetadata = "";
+    /** The metadata of the last result. @type {unknown} */
+    let lastMetadata;
     let hasWarned = false;
     /** @param {any} result */
     const keysOf = (result) =>
@@ -190,9 +208,7 @@ export class Watches {
       );
     /** @param {ViewUpdate} update */
     const report = ({ result, changed, prefixes = new Map(), isReordered }) => {
-      const written = query?.count ? [] : this.#pending.written(pattern);
-      const pending = result instanceof Map ? written.filter((key) => result.has(key)) : written;
-      const fromCache = this.#state.isCached(name);
+      if (result instanceof Map) this.#updatedRows += result.size;
       const truncated = !!this.#state.windowOf(name)?.truncated;
       if (truncated && !hasWarned) {
         hasWarned = true;
@@ -201,11 +217,16 @@ export class Watches {
           'pass "last" or "limit", or watch the pattern without options',
         );
       }
-      const before = lastMetadata;
-      lastMetadata = JSON.stringify([pending, fromCache, truncated]);
+      const isSameResult = shown && !changed.size && !isReordered;
       // If only the metadata has changed, skip a callback that does not declare that parameter.
-      const hasNewMetadata = callback.length > 3 && lastMetadata !== before;
-      if (shown && !changed.size && !isReordered && !hasNewMetadata) return;
+      if (isSameResult && callback.length <= 3) return;
+      const written = query?.count ? [] : this.#pending.written(pattern);
+      const pending = result instanceof Map ? written.filter((key) => result.has(key)) : written;
+      const fromCache = this.#state.isCached(name);
+      const metadata = [pending, fromCache, truncated];
+      if (isSameResult && isSameJson(metadata, lastMetadata)) return;
+      lastMetadata = metadata;
+      if (result instanceof Map) result = new Map(result);
       // The first result reports all keys as changed, even those that another watch had loaded.
       if (!shown) changed = keysOf(result);
       shown = [result];
@@ -318,9 +339,11 @@ export class Watches {
     for (const watch of this.#byName.get(name)) this.#marked.add(watch);
   }
 
-  /** Call the watches before the next frame, or in a microtask if the host has no frames. */
+  /** Call the watches after the pause: before the next frame, or in a microtask if the host has no
+   * frames. */
   notifySoon() {
-    if (this.#cancelFrame) return;
+    this.#isPostponed = !!this.#pause;
+    if (this.#isPostponed || this.#cancelFrame) return;
     const notify = () => this.#cancelFrame === cancel && this.notify();
     const hasFrames = !!globalThis.requestAnimationFrame;
     const frame = hasFrames ? requestAnimationFrame(notify) : 0;
@@ -339,6 +362,8 @@ export class Watches {
     if (this.#isNotifying) return this.notifySoon();
     this.#cancelFrame?.();
     this.#cancelFrame = undefined;
+    this.#isPostponed = false;
+    this.#updatedRows = 0;
     this.#markWritten();
     const marked = [...this.#marked].sort(bySerial);
     this.#marked.clear();
@@ -351,7 +376,21 @@ export class Watches {
       safely(() => watch.show?.(changed));
     }
     this.#isNotifying = false;
+    this.#beginPause();
     this.#onNotified();
+  }
+
+  /** Hold back `notifySoon` for a time that is proportional to the work of the last `notify`. */
+  #beginPause() {
+    const duration = this.#updatedRows * PAUSE_PER_ROW_MS + this.#pending.size * PAUSE_PER_WRITE_MS;
+    if (duration < MIN_PAUSE_MS || this.#ended) return;
+    this.#pause ??= setTimeout(() => this.#endPause(), duration);
+  }
+
+  #endPause() {
+    clearTimeout(this.#pause);
+    this.#pause = undefined;
+    if (this.#isPostponed) this.notifySoon();
   }
 
   /** Mark the watches of the keys whose pending writes, or the values below them, have changed. */
@@ -404,6 +443,8 @@ export class Watches {
    * @param {boolean} isRefused whether to call their `onError` */
   end(error, isRefused) {
     this.#ended ??= error;
+    // The timer would keep a process of Node.js alive.
+    this.#endPause();
     const watches = [...this.#watches];
     // These watches have not told the application yet that they are refused.
     for (const watch of this.#refused) if (watch.reportTimer) watches.push(watch);

@@ -20,7 +20,8 @@ export type View = {
 /** @import { Pending } from "./pending.js" */
 /** @import { Subscription, SubscriptionState, Window } from "./state.js" */
 /** The arguments of a watch's callback. `isReordered` says that the result differs from the last
- * one even if no key has changed.
+ * one even if no key has changed. A Map in `result` may be the view's own, which the next update
+ * changes.
  * @typedef {{result: any, changed: Set<string>, prefixes?: Map<string, number>,
  *   isReordered?: boolean}} ViewUpdate */
 /** @typedef {object} View

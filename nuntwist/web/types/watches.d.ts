@@ -93,7 +93,8 @@ export declare class Watches {
     markKey(key: string, subscriptions: Subscription[]): void;
     /** Note that the result of a subscription may have changed. @param {Subscription} subscription */
     markSubscription({ name }: Subscription): void;
-    /** Call the watches before the next frame, or in a microtask if the host has no frames. */
+    /** Call the watches after the pause: before the next frame, or in a microtask if the host has no
+     * frames. */
     notifySoon(): void;
     /** Call the loaded watches whose results have changed. They all show the last complete log
      * position, with the pending writes applied. */

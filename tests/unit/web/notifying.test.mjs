@@ -187,3 +187,29 @@ test("the maps by pattern agree with a comparison of every pair", () => {
     assert.deepEqual(patterns.matching(key).map((item) => item.pattern).sort(), expected.map((item) => item.pattern).sort());
   }
 });
+
+test("each call gets a Map and a Set of its own, which later changes leave alone", async (t) => {
+  const node = await ScriptedNode.online(t);
+  const calls = [];
+  node.db.watch("rows/*", (rows, _changed, _prefixes, { pending }) => calls.push([rows, pending]));
+  await node.load({ "rows/1": 1 });
+  calls[0][0].clear();
+  node.db.set("rows/2", 2);
+  await node.change({ "rows/2": 2 });
+  await node.respond({ version: "2" });
+  await node.change({ "rows/3": 3 });
+  const shown = calls.map(([rows, pending]) => [[...rows.values()], [...pending]]);
+  assert.deepEqual(shown, [[[], []], [[1, 2], ["rows/2"]], [[1, 2], []], [[1, 2, 3], []]]);
+});
+
+test("the rows are not copied for a callback that is not called", async (t) => {
+  const node = await ScriptedNode.online(t);
+  node.db.watch("rows/*", ignore);
+  await node.load({ "rows/1": "old" });
+  const iterations = t.mock.method(Map.prototype, Symbol.iterator);
+  node.db.set("rows/2", 2);
+  await node.change({ "rows/2": 2 });
+  await node.respond({ version: "2" });
+  const copies = iterations.mock.calls.filter((call) => call.this.get("rows/1") === "old");
+  assert.equal(copies.length, 1);
+});
