@@ -207,9 +207,8 @@ function handOver(admin, isMember) {
 
 /** Remove the keys of a closed board. The rules let nobody add to it meanwhile. */
 async function emptyBoard() {
-  for (const part of ["invites", "members", "cards"]) {
-    await db.removeMatching(`${part}/${board}/*`);
-  }
+  const parts = ["invites", "members", "cards"];
+  await Promise.all(parts.map((part) => db.removeMatching(`${part}/${board}/*`)));
   showClosed();
 }
 
