@@ -2,7 +2,9 @@
 
 - ``gesture``      the time from a click in one page to the callback of another
 - ``round_trips``  how many round trips a page waits for its first data
-- ``application``  the node and the browser that both use
+- ``corners``      the client's CPU time in bursts of writes, and with a large value
+- ``corners.mjs``  the scenarios of ``corners`` that run in Node.js
+- ``application``  the node and the browser that they use
 - ``page.js``      the script of the pages
 - ``relay``        a bare WebSocket relay, which is the baseline
 """

@@ -376,7 +376,8 @@ class TestCommandLine:
         }
 
     def test_every_target_belongs_to_a_group(self) -> None:
-        assert {name.split("-")[0] for name in TARGETS} <= set(command_line.GROUPS)
+        prefixes = tuple(f"{group}-" for group in command_line.GROUPS)
+        assert [name for name in TARGETS if not f"{name}-".startswith(prefixes)] == []
         assert {target.reach for target in TARGETS.values()} == set(Reach)
 
     @pytest.mark.parametrize(
