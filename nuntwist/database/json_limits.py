@@ -89,10 +89,13 @@ def _has_only_doubles(text: bytes) -> bool:
 def _is_shallow(text: bytes) -> bool:
     if len(text) <= _COUNTED and text.count(b"[") + text.count(b"{") <= DEEPEST:
         return True
-    # Most strings contain no bracket, and it is much faster to remove those first.
-    marks = _brackets_and_quotes(text).replace(b'""', b"")
+    marks = _brackets_and_quotes(text)
+    brackets = marks.translate(None, b'"')
+    # A string without a bracket has become a pair of quotes. Usually all strings are such pairs.
+    if len(brackets) + 2 * marks.count(b'""') < len(marks):
+        brackets = without_strings(marks.replace(b'""', b""))
     # Removing the innermost arrays and objects takes away one level, and most of the brackets.
-    steps = without_strings(marks).translate(AS_STEPS).replace(_EMPTY_PAIR, b"")
+    steps = brackets.translate(AS_STEPS).replace(_EMPTY_PAIR, b"")
     return len(steps) < 2 * DEEPEST or max(accumulate(array("b", steps))) < DEEPEST
 
 

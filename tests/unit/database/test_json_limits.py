@@ -72,11 +72,13 @@ def means_json(text: bytes) -> bool:
 def test_a_text_is_json_exactly_if_the_reference_says_so() -> None:
     rng = random.Random(1)
     texts = [some_text(rng) for _ in range(3_000)]
+    # A text that begins with many strings is checked in another way.
+    texts += [b"[%b%b]" % (b'"",' * 100, text) for text in texts]
     for text in texts:
         expected = means_json(text)
         assert is_json(text) == expected, text
         assert parsed(text) == (json.loads(text) if expected else text.decode(errors="replace"))
-    assert 1_000 < sum(map(is_json, texts)) < 2_000
+    assert len(texts) / 4 < sum(map(is_json, texts)) < len(texts) * 3 / 4
 
 
 @pytest.mark.parametrize("item", [{"id": "7e123", "tags": ["a"]}, [0.5, 1e-300], {"é": 'a "b"\n'}])
