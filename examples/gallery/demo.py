@@ -90,9 +90,11 @@ def running(directory: Path) -> Iterator[TemporaryNode]:
 
 def feed(db: Database) -> None:
     """Move each figure of the dashboard a little, and sometimes report a visit."""
+    figures = {}
     for name, original in starting_data.FIGURES.items():
         wave = starting_data.wave(time.time() + original)
-        db.set(f"figures/{name}", round(original * (1 + 0.2 * wave + random.gauss(0, 0.015))))
+        figures[f"figures/{name}"] = round(original * (1 + 0.2 * wave + random.gauss(0, 0.015)))
+    db.set_many(figures)
     if starting_data.has_visit(time.time()):
         db.add("visits/", starting_data.visit(time.time()), ttl_ms=180_000)
 

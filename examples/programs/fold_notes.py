@@ -16,7 +16,7 @@ import secrets
 import signal
 from collections import Counter, defaultdict
 from collections.abc import Mapping
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -35,6 +35,8 @@ MAX_MERGE_SECONDS = 20
 MAX_REMOVALS = 900
 """A transaction has up to 1,000 operations."""
 PART_LENGTH = 65_532
+CONCURRENT_WRITES = 32
+"""Concurrent writes share the node's wait for the disk."""
 
 
 @dataclass
@@ -118,15 +120,20 @@ def size_of(value: object) -> int:
 
 def record(db: Database, prefix: str, document: Document, view: Mapping[str, Any]) -> None:
     """Copy the new updates to the history, with the time at which they were first seen."""
-    for key in sorted(document.new):
+
+    def record_update(key: str) -> str:
         name = key.removeprefix(prefix)
         # The editor has chosen the name, which may be as long as a key can be.
         copy = HISTORY + prefix + hashlib.sha256(name.encode()).hexdigest()[:32]
-        value = {"at": datetime.now(UTC), "name": name, "update": view[key]}
         with suppress(Conflict):
-            db.set(copy, value, if_exists=False)
-        document.new.remove(key)
-        document.bytes_to_fold -= size_of(view[key])
+            db.set(copy, {"at": now, "name": name, "update": view[key]}, if_exists=False)
+        return key
+
+    now = datetime.now(UTC)
+    with ThreadPoolExecutor(CONCURRENT_WRITES) as threads:
+        for key in threads.map(record_update, sorted(document.new)):
+            document.new.remove(key)
+            document.bytes_to_fold -= size_of(view[key])
 
 
 def watch(db: Database, pattern: str) -> None:

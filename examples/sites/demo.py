@@ -138,8 +138,8 @@ def running(directory: Path) -> Iterator[Demo]:
             site.admin.create_database(DATABASE, site.token)
             site.admin.set_rules(DATABASE, (HERE / "rules.toml").read_text(encoding="utf-8"))
         with connect(harbor.url, DATABASE, token=harbor.token) as db:
-            for number, text in enumerate(CARDS):
-                db.set(f"cards/{number}", {"text": text, "column": 0})
+            cards = [{"text": text, "column": 0} for text in CARDS]
+            db.set_many({f"cards/{number}": card for number, card in enumerate(cards)})
 
         proxy = Proxy(harbor.port)
         token = secrets.token_hex(16)
