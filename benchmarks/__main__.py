@@ -16,6 +16,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks import run_k6
+from benchmarks.browser import corners as js_corners
 from benchmarks.browser import gesture, round_trips
 from benchmarks.cluster import (
     engines,
@@ -35,6 +36,7 @@ from benchmarks.harness.section import Section
 from benchmarks.harness.servers import RedisServer, ServerError, allow_files
 from benchmarks.single_node import (
     client,
+    corners,
     durability,
     etcd,
     fanout,
@@ -79,6 +81,7 @@ def sections(selected: set[str]) -> list[Section]:
     return [
         Section("From a click to a page", {"gesture"}, gesture.run, runs=1, takes_revision=True),
         Section("Round trips to the first data", {"round-trips"}, round_trips.run, runs=1),
+        Section("Bursts in JavaScript", {"js-corners"}, js_corners.run, runs=1, takes_revision=True),
         Section("Idle connections", {"idle"}, memory.run, runs=3),
         Section("Growth", {"growth"}, growth.run, runs=1, takes_revision=True),
         Section("Rules", {"rules"}, rules.run, runs=1),
@@ -111,6 +114,7 @@ def sections(selected: set[str]) -> list[Section]:
         Section("Paging", {"paging"}, paging.run, runs=3),
         Section("Small range reads", {"ranges"}, range_reads.run, runs=1),
         Section("Jobs", {"jobs"}, jobs.run, runs=1, takes_revision=True),
+        Section("Slow corners", {"corners"}, corners.run, runs=3),
         Section("A small machine", {"small"}, small_machine.run, runs=1, takes_revision=True),
         Section("Backups on a small machine", {"small-backup"}, small_machine.run_backup, runs=1),
         Section("A machine of 2 GiB", {"small-2048"}, small_machine.run_larger, runs=1),
