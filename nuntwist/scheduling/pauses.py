@@ -16,8 +16,8 @@ from typing import Final
 from nuntwist.commit.journal import Journal
 from nuntwist.scheduling.scheduler import Scheduler
 
-CHECK_SECONDS: Final = 0.002
-"""How often a pause checks whether it can end. A shorter pause is not worth a timer."""
+CHECK_SECONDS: Final = 0.0005
+"""How often a pause checks whether it can end."""
 IDLE_SHARE: Final = 0.5
 """The thread is idle if it has used less than this share of a pause."""
 SAMPLE_SECONDS: Final = 0.1

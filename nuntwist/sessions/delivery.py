@@ -201,10 +201,13 @@ class Delivery:
 
     def pump(self) -> None:
         """Send queued output to the next ``Limits.sends`` sessions; the others keep waiting."""
-        for _ in range(min(len(self._queue), self._limits.sends)):
-            session = self._queue.popleft()
+        queue = self._queue
+        self._send_all([queue.popleft() for _ in range(min(len(queue), self._limits.sends))])
+
+    def _send_all(self, sessions: list[Session]) -> None:
+        for session in sessions:
             output = session.output
-            is_blocked = output.streaming or output.held or output.paused
+            is_blocked = output.streaming or output.held or output.paused or session.input.reasons
             if is_blocked or not output.ready or session in self._drained:
                 self.send_ready(session)
                 continue
@@ -246,14 +249,17 @@ class Delivery:
         self._release(self.holding(), visible)
 
     def _release(self, sessions: list[Session], visible: int) -> None:
-        are_few = len(sessions) <= self._limits.sends
+        released = []
         for session in sessions:
-            data = session.output.take_visible(visible)
-            if not session.output.held:
+            output = session.output
+            if output.release(visible):
+                released.append(session)
+            if not output.held:
                 self._held.pop(session, None)
-            if data is not None:
-                self.send(session, data, are_few)
-                self.wake(session)
+        if len(released) <= self._limits.sends:
+            self._send_all(released)
+        else:
+            self._queue += released
 
     def holding(self) -> list[Session]:
         """The sessions with output that waits for its log entries to become visible."""

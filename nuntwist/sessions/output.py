@@ -375,24 +375,16 @@ class Output:
         errors."""
         return sum([item.calls for item in self.items])
 
-    def take_visible(self, visible: int) -> bytes | None:
-        """Remove the held batches that may be sent now. Return their bytes, or None if there are
-        no such batches."""
-        items = self.items
-        start = stop = self.ready
-        while self.held and items[stop].index <= visible:
+    def release(self, visible: int) -> bool:
+        """Make the held batches ready whose log index is visible.
+
+        :return: whether they are the first ready ones, so that the caller must get them sent.
+        """
+        before = self.ready
+        while self.held and self.items[self.ready].index <= visible:
             self.held -= 1
-            stop += 1
-        if stop == start:
-            return None
-        if stop == start + 1:
-            data = items.pop(start).data
-        else:
-            data = _joined(items[start:stop])
-            del items[start:stop]
-        self.unsent -= len(data)
-        self._update_direct()
-        return data
+            self.ready += 1
+        return not before and self.ready > 0
 
     def take_held(self) -> list[Item]:
         """Remove and return all held batches."""

@@ -32,7 +32,7 @@ from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal, Staleness
 from nuntwist.database.json_values import encode_entry
 from nuntwist.protocol.calls.requests import Transaction, Write
-from nuntwist.scheduling.pauses import CHECK_SECONDS, Pauses
+from nuntwist.scheduling.pauses import Pauses
 from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
@@ -61,6 +61,8 @@ BUSY_REST: Final = 5.0
 """The longest pause of a watched key, pattern or live query after each delivery, as a
 multiple of the time that the delivery took. ``REST`` applies normally, and ``BUSY_REST`` while many
 requests are queued."""
+MIN_REST: Final = 0.002
+"""A pause of fewer seconds is not worth a timer."""
 MAX_BUSY_REST: Final = 1.2
 """``BUSY_REST`` does not lengthen a pause beyond this many seconds."""
 COUNT_REST: Final = 25.0
@@ -338,7 +340,7 @@ class ChangeSender:
             self._long_passes.append(this_pass)
         else:
             source.passed(this_pass.sequence)
-            if this_pass.cost * REST < CHECK_SECONDS:
+            if this_pass.cost * REST < MIN_REST:
                 self._tracker.rested(source)
             else:
                 is_shared = isinstance(source, Topic) and len(source.sessions) > LARGE_TOPIC

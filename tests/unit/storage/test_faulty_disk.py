@@ -219,3 +219,20 @@ def test_events_released_by_a_flush_are_sent_to_a_few_watchers_per_turn() -> Non
     assert sum(bool(watcher.transport.value()) for watcher in watchers) <= 10
     node.settle()
     assert all("changed a 2" in watcher.received() for watcher in watchers)
+
+
+@pytest.mark.parametrize("sends", [2, 100])
+def test_a_flush_resumes_every_connection_that_its_held_output_had_paused(sends: int) -> None:
+    node = LateNode(limits=Limits(output_high_water=500, sends=sends))
+    clients = [node.user() for _ in range(7)]
+    clients[0].ask(f"set long {'v' * 1_000}")
+    node.hold()
+    for client in clients:
+        client.send("set x 1")
+        client.send("get long")
+    assert {client.transport.producerState for client in clients} == {"paused"}
+    node.flush()
+    node.settle()
+    for client in clients:
+        assert client.transport.producerState == "producing"
+        assert client.received().count("value v") == 1
