@@ -81,7 +81,7 @@ def sections(selected: set[str]) -> list[Section]:
     return [
         Section("From a click to a page", {"gesture"}, gesture.run, runs=1, takes_revision=True),
         Section("Round trips to the first data", {"round-trips"}, round_trips.run, runs=1),
-        Section("Bursts in JavaScript", {"js-corners"}, js_corners.run, runs=1, takes_revision=True),
+        Section("JavaScript corners", {"js-corners"}, js_corners.run, runs=1, takes_revision=True),
         Section("Idle connections", {"idle"}, memory.run, runs=3),
         Section("Growth", {"growth"}, growth.run, runs=1, takes_revision=True),
         Section("Rules", {"rules"}, rules.run, runs=1),

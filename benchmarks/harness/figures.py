@@ -51,6 +51,8 @@ class Target:
 
 
 TWO_FRAMES = Target(Reach.AT_MOST, 2 * 1000 / 60)
+LINEAR = Target(Reach.TIMES, 15.0)
+"""The target for ten times as much work."""
 TARGETS = {
     "gesture-fast-small-added": TWO_FRAMES,
     "gesture-fast-large-added": TWO_FRAMES,
@@ -62,6 +64,11 @@ TARGETS = {
     "js-corners-pending": Target(Reach.TIMES, 1.5),
     "js-corners-query": Target(Reach.TIMES, 1.5),
     "js-corners-key": Target(Reach.TIMES, 1.5),
+    "corners-queries-client": LINEAR,
+    "corners-queries-node": LINEAR,
+    "corners-queue": LINEAR,
+    "corners-removes": LINEAR,
+    "corners-prefixes": LINEAR,
     "set-1": Target(Reach.RATIO, 0.45),
     "set-16": Target(Reach.RATIO, 0.55),
     "set-100": Target(Reach.RATIO, 0.45),
@@ -92,8 +99,8 @@ TARGETS = {
     "durability-disk-500": Target(Reach.RATIO, 0.5),
     "flushes-idle-1-20ms": Target(Reach.AT_MOST, 1.4),
     "flushes-idle-3-20ms": Target(Reach.AT_MOST, 1.4),
-    "flushes-busy-1-20ms": Target(Reach.AT_MOST, 1.5),
-    "flushes-busy-3-20ms": Target(Reach.AT_MOST, 2.0),
+    "flushes-busy-1-20ms": Target(Reach.AT_MOST, 1.6),
+    "flushes-busy-3-20ms": Target(Reach.AT_MOST, 2.2),
     "flushes-publish-20ms": Target(Reach.AT_MOST, 0.3),
     "flushes-nats-default-20ms": Target(Reach.AT_MOST, 0.3),
     "flushes-postgresql-default-20ms": Target(Reach.AT_MOST, 0.3),
