@@ -201,11 +201,11 @@ class Delivery:
 
     def pump(self) -> None:
         """Send queued output to the next ``Limits.sends`` sessions; the others keep waiting."""
-        queue = self._queue
-        self._send_all([queue.popleft() for _ in range(min(len(queue), self._limits.sends))])
+        self._send_next(min(len(self._queue), self._limits.sends))
 
-    def _send_all(self, sessions: list[Session]) -> None:
-        for session in sessions:
+    def _send_next(self, count: int) -> None:
+        for _ in range(count):
+            session = self._queue.popleft()
             output = session.output
             is_blocked = output.streaming or output.held or output.paused or session.input.reasons
             if is_blocked or not output.ready or session in self._drained:
@@ -257,7 +257,9 @@ class Delivery:
             if not output.held:
                 self._held.pop(session, None)
         if len(released) <= self._limits.sends:
-            self._send_all(released)
+            # A few sessions do not wait behind a large fan-out.
+            self._queue.extendleft(reversed(released))
+            self._send_next(len(released))
         else:
             self._queue += released
 
