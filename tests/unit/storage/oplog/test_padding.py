@@ -17,6 +17,7 @@ from nuntwist.storage.oplog.segment import Segment, segment_name, segments_in
 from nuntwist.storage.oplog.torn_writes import SECTOR
 from nuntwist.testing.conformance.oplog_entries import EPOCH, LATER, all_of, run
 from tests.support.memory_nodes.faulty import Threads
+from tests.support.memory_nodes.held_threads import LateNode
 from tests.support.memory_nodes.simulated_files import SimulatedFiles
 
 NAME = segment_name(1)
@@ -62,6 +63,19 @@ def test_a_full_segment_has_no_padding(tmp_path: Path) -> None:
     assert [files.size(segment.name) for segment in full] == [segment.size for segment in full]
     assert files.size(active.name) > active.size == active.file_size
     log.close()
+
+
+def test_the_padding_is_gone_before_the_next_segment_exists() -> None:
+    class Files(SimulatedFiles):
+        def append_to(self, name: str):
+            if name == segment_name(2):
+                sizes.append(self.size(NAME))
+            return super().append_to(name)
+
+    sizes = []
+    files = Files()
+    opened(files, limit=10_000).append(EPOCH, sized(1, 1_100))
+    assert sizes == [next(iter(segment_reports(files))).size]
 
 
 def test_entries_that_replace_removed_ones_are_written_at_their_place(tmp_path: Path) -> None:
@@ -147,6 +161,35 @@ def test_a_zeroed_sector_among_flushed_records_stops_the_start_until_a_repair(
     assert files.contents == before.contents
     list(carry_out(files, plan(files)))
     assert opened(files).last.index == 1
+
+
+def test_a_zeroed_sector_in_the_last_flushed_record_is_reported_as_damage() -> None:
+    files = SimulatedFiles()
+    opened(files).append(EPOCH, sized(1, 3_000))
+    files.contents[NAME][SECTOR : 2 * SECTOR] = bytes(SECTOR)
+    (report,) = segment_reports(files)
+    assert report.damage is not None
+    forget_flushed(files)
+    (report,) = segment_reports(files)
+    assert report.damage is None
+
+
+def test_a_single_node_starts_if_the_first_of_several_unflushed_records_is_torn() -> None:
+    node = LateNode()
+    log = node.log
+    client = node.user()
+    node.hold()
+    for number in range(4):
+        client.send(f"set k{number} {'v' * 2_000}")
+    # The first flush ends, and the records that have waited for it are written together.
+    flushed_size = log.size
+    node.threads.run_one()
+    flushed = log.durable
+    assert log.last.index == flushed + 3
+    crashed = node.files.copy()
+    torn = (flushed_size // SECTOR + 1) * SECTOR
+    crashed.contents[NAME][torn : torn + SECTOR] = bytes(SECTOR)
+    assert opened(crashed).last.index == flushed
 
 
 def test_a_member_gets_a_torn_write_again_that_only_other_members_had_flushed() -> None:
