@@ -90,14 +90,18 @@ def load_data(
         logger.info("there are no databases in {where} yet", where=directory)
         return
     keys = sum(map(_client_keys, databases))
+    rest = ""
+    if unapplied := node.oplog.last.index - node.journal.index:
+        rest = f"; {unapplied:,} more will be replayed once a primary has committed them"
     logger.info(
         "recovered {databases} with {keys} from {where} in {seconds:.2f} s, {replayed} of the"
-        " log replayed",
+        " log replayed{rest}",
         databases=counted(len(databases), "database"),
         keys=counted(keys, "key"),
         where=directory,
         seconds=node.clock.seconds() - began,
         replayed=counted(replayed, "entry", "entries"),
+        rest=rest,
     )
 
 

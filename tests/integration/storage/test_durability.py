@@ -24,6 +24,8 @@ from typing import ClassVar
 
 import pytest
 
+from nuntwist.storage.data_directory import DiskFiles
+from nuntwist.storage.oplog.log import FileOplog
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import (
     LIMIT,
@@ -321,6 +323,25 @@ def test_a_killed_node_does_not_start_without_its_flushed_writes(start: Start) -
     status, _, errors = run_to_end(cwd=node.directory, **node.variables)
     assert status == 1
     assert "a part that had been flushed is zeros" in errors
+
+
+def test_the_start_reports_and_applies_a_write_that_had_waited_for_a_flush(start: Start) -> None:
+    node = start()
+    node.create("d")
+    with node.select("d") as client:
+        assert client.ask("set a 1") == [OK]
+    node.kill()
+    log = FileOplog(DiskFiles(str(node.data)), 1)
+    log.open()
+    value, version, index, stamp, kind, database, _ = list(log.read(0))[-1][-1]
+    entry = value, version, index + 1, stamp + 1, kind, database, b"b"
+    log.append(log.last.epoch, [entry], committed=index)
+    log.close()
+    node.start()
+    assert "with 1 key " in node.log
+    assert "; 1 more will be replayed" in node.log
+    with node.select("d") as client:
+        assert client.ask("get b") == [b"value 1\n", OK]
 
 
 def test_a_torn_last_record_is_truncated_with_a_warning(start: Start) -> None:
