@@ -198,6 +198,7 @@ def test_development_prints_codes_without_limits_on_any_port(
     assert len(lines) == 6
     ann.enter(lines[-1].removeprefix("The code for ann@a.test is ").removesuffix("."))
     assert claims(ann.grant())["iss"] == "http://127.0.0.1:3013/accounts"
+    assert ann.get("/accounts/keys").json()["keys"][0]["issuer"] == "http://127.0.0.1:3013/accounts"
     assert not ann.grant()["guest"]
     other_port = {"Origin": "http://localhost:9"}
     assert ann.post("/accounts/token", headers=other_port).status_code == 403

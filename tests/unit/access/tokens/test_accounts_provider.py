@@ -129,3 +129,28 @@ def test_only_a_current_token_of_the_server_proves_a_renewal() -> None:
     assert keys.is_accounts_token(valid.encode())
     for text in (account_token(exp=1), account_token(exp="x"), account_token("a"), "ä.."):
         assert not keys.is_accounts_token(text.encode())
+
+
+def test_the_token_of_a_copy_under_another_origin_is_refused() -> None:
+    scene = Scene(RULES)
+    scene.web.publish(SERVER, jwk("ed", issuer="https://app.example.com/accounts"))
+    copied = account_token(iss="https://staging.example.com/accounts")
+    with capturedLogs() as events:
+        assert kind(scene.login(copied)) == "unauthorized"
+    assert any("belongs to another issuer" in formatEvent(event) for event in events)
+    assert scene.login(account_token())["user"] == "account:ann"
+    assert "code" in scene.login(copied)
+    keys = scene.node.node.provider_keys
+    assert keys.is_accounts_token(account_token().encode())
+    assert not keys.is_accounts_token(copied.encode())
+
+
+def test_after_a_change_of_the_origin_the_node_learns_the_new_issuer() -> None:
+    scene = Scene(RULES)
+    scene.web.publish(SERVER, jwk("ed", issuer="https://app.example.com/accounts"))
+    scene.login(account_token())
+    scene.web.publish(SERVER, jwk("ed", issuer="https://new.example.com/accounts"))
+    moved = account_token(iss="https://new.example.com/accounts")
+    assert kind(scene.login(moved)) == "unavailable"
+    scene.advance(60)
+    assert scene.login(moved)["user"] == "account:ann"
