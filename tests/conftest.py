@@ -7,6 +7,7 @@ import gc
 import importlib
 import os
 import socket
+import tempfile
 from collections.abc import Generator
 from pathlib import Path
 from typing import NoReturn
@@ -44,9 +45,14 @@ for _variable in ("MAKEFLAGS", "ARGS", "TESTS"):
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Start the reaper, which kills leftover processes. The xdist workers share one reaper."""
+    """Start the reaper, which kills leftover processes, and choose a directory for the local
+    password. The xdist workers share both."""
     if not hasattr(config, "workerinput"):
         config.add_cleanup(reaper.start())
+        # Nodes without credentials must not read or create the developer's local password.
+        directory = tempfile.TemporaryDirectory(prefix="nuntwist-config-")
+        os.environ["XDG_CONFIG_HOME"] = directory.name
+        config.add_cleanup(directory.cleanup)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -30,7 +30,7 @@ START_SECONDS: Final = 60.0
 ROUTINE_LINE: Final = re.compile(
     r"\S+ (info +(nuntwist|twisted|log_legacy)[.:]"
     r"|(debug|info|warn) +(autobahn|nuntwist\.audit)[.:]"
-    r"|warn +nuntwist\.(app\.folder|programs\.\w+: No credentials))"
+    r"|warn +nuntwist\.app\.folder)"
 )
 """The lines of the server log that are of no use to the developer of an application."""
 POLL_SECONDS: Final = 0.02

@@ -20,6 +20,7 @@ from nuntwist.app.layer import ApplicationPart
 from nuntwist.commit.replica_set import Obstacle
 from nuntwist.errors import StartError, outcome_unknown
 from nuntwist.programs.node_program import ProcessTuning
+from nuntwist.server.admin_password import AdminPassword
 from nuntwist.server.children.supervision import adopt_socket
 from nuntwist.server.children.watchdog import Watchdog
 from nuntwist.server.fatal_errors import exit_with_failure
@@ -52,6 +53,7 @@ class WorkerService(DatabaseService):
         super().__init__(plan.config, reactor)
         self.parts = [ProcessTuning(self), ApplicationPart(self)]
         self._plan = plan
+        self._password = AdminPassword(plan.password)
         self._inherited = count(CHANNEL + 1)
         self._why_main_not_ready: str | None = None
 

@@ -18,6 +18,7 @@ In reading order:
 - ``service`` runs the life cycle, and the phases of ``service_parts`` extend it.
 - ``data_loading`` is the step that recovers; ``thread_pools`` run what would block the reactor.
 - ``client_ports`` opens the ports, and disconnects their clients at the stop.
+- ``admin_password`` gives a node without credentials the local password.
 - ``fatal_errors`` ends the process if the log or the state can no longer be trusted.
 - ``process_setup`` keeps an application's threads and forks from delaying the exit, and
   ``resolver`` from delaying name resolution.

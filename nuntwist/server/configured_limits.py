@@ -141,7 +141,7 @@ def policy_settings(config: NodeConfig, budget: MemoryBudget, connections: int) 
         rate=config.command_rate,
         overload_advice=overload_advice(config),
         proxies=config.trusted_proxies,
-        has_credentials=config.credentials_configured,
+        is_for_development=config.is_for_development,
         input_total=budget.buffers,
         socket_unsent=budget.socket_unsent,
         socket_receive=budget.socket_receive,

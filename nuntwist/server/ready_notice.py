@@ -30,6 +30,7 @@ class ReadyNotice(Timer):
     """Polls until a node serves clients, and then announces it.
 
     :param not_serving: returns why the node cannot serve clients yet; None once it can.
+    :param addresses: says where the node listens.
     :param parts: the parts of the node's service.
     :param logger: the logger of the node's service.
     """
@@ -37,12 +38,14 @@ class ReadyNotice(Timer):
     def __init__(
         self,
         not_serving: Callable[[], str | None],
+        addresses: str,
         parts: Sequence[ServicePart],
         clock: IClock,
         logger: Logger,
     ) -> None:
         super().__init__(clock, CHECK_SECONDS, self._check, now=True)
         self._not_serving = not_serving
+        self._addresses = addresses
         self._parts = parts
         self._logger = logger
         self._deadline = 0.0
@@ -64,7 +67,11 @@ class ReadyNotice(Timer):
             for part in self._parts:
                 with self._logger.failuresHandled("a part has failed as the node became ready"):
                     part.ready()
-            self._logger.info("nuntwist {version} is ready", version=__version__)
+            self._logger.info(
+                "nuntwist {version} is ready: {addresses}",
+                version=__version__,
+                addresses=self._addresses,
+            )
             self._notify(b"STATUS=" if self._is_late else READY)
         elif not self._is_late and self._clock.seconds() >= self._deadline:
             self._is_late = True

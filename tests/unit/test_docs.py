@@ -277,7 +277,7 @@ def test_responses_have_the_forms_that_the_command_table_lists() -> None:
     others = [
         " ".join([one.word, *("1" for argument in one.arguments if argument.default is None)])
         for one in TABLE
-        if not operations[one.operation].needs & Needs.ADMIN
+        if not operations[one.operation].needs & Needs.ADMIN and one.word != "use-db"
     ]
     for command in (
         "auth admin wrong",

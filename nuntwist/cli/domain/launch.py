@@ -34,7 +34,7 @@ def main(arguments: Sequence[str]) -> None:
         environment = os.environ | read_variables(options.settings)
     except Invalid as error:
         sys.exit(str(error))
-    # Without its settings, a node would start with the default password.
+    # Without its settings, a node would start without credentials.
     if not options.settings.is_file():
         sys.exit(f"There is no {options.settings}.")
     # The accounts server does not read the node's settings, so it would keep its default unnoticed.

@@ -18,7 +18,7 @@ from nuntwist.cli.output import CliError, printable, remark
 from nuntwist.cli.serve import restart_loop
 from nuntwist.cli.serve.instance_settings import check_instance_settings
 from nuntwist.config import NodeConfig, make_config
-from nuntwist.settings import WELL_KNOWN
+from nuntwist.local_password import WELL_KNOWN
 from nuntwist.storage.data_directory import make_directory
 
 MIN_PASSWORD: Final = 12

@@ -61,7 +61,8 @@ class ClassicCommand:
     :param operation: the name of the operation to call with the parsed arguments.
     :param build: chooses the operation and its arguments instead, if given.
     :param show: formats the result as messages; None if the response is only ``ok``.
-    :param missing: the error message for a missing argument.
+    :param missing: the error message for a missing argument; None if the operation gets an empty
+        argument instead, and refuses it.
     :param help: a one-line description.
     :param aliases: other words for the same command.
     :param cluster: whether it is meant for other nodes.
@@ -73,7 +74,7 @@ class ClassicCommand:
     arguments: tuple[Argument, ...]
     operation: str
     help: str
-    missing: str = ""
+    missing: str | None = ""
     build: Build | None = None
     show: Show | None = None
     aliases: tuple[str, ...] = ()
@@ -95,7 +96,7 @@ _NUMBERS: Final = frozenset(
 _SECRETS: Final = frozenset({"TOKEN", "PWD", "VALUE", "VALUE64", "BASE64", "COMMAND", "KEYS"})
 
 
-def command(usage: str, help: str, missing: str = "", **more: Any) -> ClassicCommand:
+def command(usage: str, help: str, missing: str | None = "", **more: Any) -> ClassicCommand:
     """Define a command.
 
     :param usage: its word with aliases (``use-db|use``), then the names of its arguments.
@@ -106,7 +107,7 @@ def command(usage: str, help: str, missing: str = "", **more: Any) -> ClassicCom
     first, *given = usage.split()
     word, *aliases = first.split("|")
     required = [name for name in given if name[0] != "["]
-    if required and not missing:
+    if required and missing == "":
         what = "contain a key" if required[0] == "KEY" else f"be followed by {' '.join(required)}"
         missing = f"{word} must {what}"
     operation = more.pop("operation", word.replace("-", "_"))
@@ -177,7 +178,7 @@ TABLE: tuple[ClassicCommand, ...] = (
     command(
         "use-db|use DB USER_OR_TOKEN [TOKEN...]",
         "Selects a database with its token, as one of its users, or (as jwt) with a signed token.",
-        "use-db must be followed by a database name and a token",
+        missing=None,
     ),
     command(
         "create-db DB TOKEN [STRATEGY=none]",

@@ -90,9 +90,10 @@ def _take(command: ClassicCommand, argument: Argument, rest: bytes) -> tuple[Val
             # Ignoring the words after the space would silently truncate the token.
             raise CommandError(b"a token cannot hold spaces")
     if not word:
-        if argument.default is None:
+        if argument.default is not None:
+            return argument.default, rest
+        if command.missing is not None:
             raise CommandError(command.missing.encode())
-        return argument.default, rest
     if limits is None:
         return word, rest
     number = whole_number(word, *limits)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from prometheus_client.core import Metric
@@ -50,6 +50,7 @@ class WorkerPlan:
     :ivar address: the name under which the replica set knows the worker.
     :ivar key: authenticates the worker to the main process of a standalone node; empty to use the
         cluster secret.
+    :ivar password: the admin's password. A worker may be unable to read the local one itself.
     :ivar sources: the application's files as the node has imported them.
     :ivar number: the number of the worker, from 1.
     :ivar public_id: the id by which clients know the node.
@@ -58,6 +59,7 @@ class WorkerPlan:
     config: NodeConfig
     address: str
     key: bytes
+    password: str = field(repr=False)
     sources: Sources = ()
     number: int = 1
     public_id: str = ""

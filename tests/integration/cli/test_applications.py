@@ -22,7 +22,7 @@ from tests.support.documents import ROOT, block, blocks
 from tests.support.npm import link_packages
 from tests.support.processes.command_line import fetch, is_refused, nun_db, url
 from tests.support.processes.dev import Dev
-from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
+from tests.support.processes.harness import PASSWORD, USER, Process, local_password, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.processes.terminals import ACTIVATE, run, running
 
@@ -184,6 +184,23 @@ def test_dev_and_the_node_of_a_test_look_for_the_plugins_in_env(
         TemporaryNode(tmp_path, folder)
 
 
+def test_the_link_of_dev_has_the_local_password(folder: Path) -> None:
+    with Dev(folder) as dev:
+        assert f"Console: {dev.url}/console#password={local_password()}\n" in dev.printed()
+
+
+def test_dev_works_for_a_user_who_cannot_have_a_local_password(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(folder / "rules.toml"))
+    with Dev(folder) as dev:
+        assert "password cannot be created" in dev.printed()
+        password = dev.printed().partition("#password=")[2].split()[0]
+        assert "app" in client.Admin(dev.url, "nun", password).databases()
+        foreign = httpx.get(dev.url, headers={"Host": "evil.example"}, trust_env=False)
+        assert foreign.status_code == 403
+
+
 def test_dev_prints_function_output_and_errors_and_survives_a_node_crash(folder: Path) -> None:
     with Dev(folder) as dev:
         dev.child.send_signal(signal.SIGUSR1)
@@ -193,7 +210,7 @@ def test_dev_prints_function_output_and_errors_and_survives_a_node_crash(folder:
         failing = "\n@app.transaction\ndef fail(context) -> None:\n    print('here')\n    1 / 0\n"
         dev.edit("functions.py", "return number\n", f"return number\n{failing}", prints="Reloaded")
         assert "fail:" in (folder / "schema.d.ts").read_text()
-        as_admin = client.connect(dev.url, "app", user="nun", token="nun-pwd")
+        as_admin = client.connect(dev.url, "app", user="nun", token=local_password())
         with as_admin, pytest.raises(client.NuntwistError):
             as_admin.call("fail", {})
         dev.wait_for("(?s)stdout: here.*ZeroDivisionError")
@@ -254,7 +271,7 @@ def test_dev_reloads_rules_and_functions_independently(folder: Path) -> None:
         dev.edit("functions.py", "return number", "return 77", prints="Reloaded functions.py")
         dev.edit("functions.py", "return 77", "return (", prints="functions.py, line 17")
         dev.edit("rules.toml", "[auht]", "[auth]  # Mended.", prints="Reloaded rules.toml")
-        assert "Mended" in str(client.Admin(dev.url, "nun", "nun-pwd").get_rules("app"))
+        assert "Mended" in str(client.Admin(dev.url).get_rules("app"))
         with client.connect(dev.url, "app") as visitor:
             assert visitor.call("roll", {"sides": 2}) == 77
 
@@ -266,7 +283,7 @@ def test_dev_reloads_the_env_file_but_ignores_node_settings_in_it(folder: Path) 
     with Dev(folder) as dev:
 
         def key() -> object:
-            with client.connect(dev.url, "app", user="nun", token="nun-pwd") as as_admin:
+            with client.connect(dev.url, "app", user="nun", token=local_password()) as as_admin:
                 return as_admin.call("key", {})
 
         dev.wait_for("info  nuntwist_shop: loaded")

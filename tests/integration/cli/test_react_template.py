@@ -177,7 +177,7 @@ def test_a_phone_signs_in_but_gets_no_secret(browser: Any, tmp_path: Path) -> No
                 url = f"{prefix}/{name}{query}"
                 assert "hush" not in phone.evaluate("async (url) => (await fetch(url)).text()", url)
         node = f"http://{address}:{dev.port}"
-        (password,) = re.findall(r"user nun, password (\w+)", uncolored)
+        (password,) = re.findall(r"#password=(\w+)", uncolored)
         assert Admin(node, "nun", password).functions("app")
         with pytest.raises(Unauthorized):
-            Admin(node, "nun", "nun-pwd").functions("app")
+            Admin(f"http://127.0.0.1:{dev.port}").functions("app")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any
 
 from tests.support.browsers.browser import browser as browser  # a fixture
@@ -13,7 +14,14 @@ from tests.support.browsers.console import Console, check_accessible
 from tests.support.browsers.console import console as console  # a fixture
 from tests.support.browsers.console import node as node  # a fixture
 from tests.support.processes.fixtures import Start
-from tests.support.processes.harness import PASSWORD, USER, clean_environment
+from tests.support.processes.harness import (
+    NO_CREDENTIALS,
+    PASSWORD,
+    USER,
+    Process,
+    clean_environment,
+    local_password,
+)
 
 
 def test_a_first_visit_creates_a_database_and_shows_working_examples(
@@ -64,6 +72,20 @@ def test_a_mistyped_password_can_be_corrected_and_no_password_is_stored(console:
     saved = page.evaluate("[{ ...localStorage }, { ...sessionStorage }, document.cookie]")
     assert saved == [{"nuntwist console theme": "dark"}, {}, ""]
     assert page.url == f"{console.url}#/connect?db=kept"
+
+
+def test_a_link_with_the_local_password_signs_in(browser: Any, tmp_path: Path) -> None:
+    with Process(tmp_path, variables=NO_CREDENTIALS) as node:
+        console = Console(browser, node)
+        page = console.context.new_page()
+        # The second time, the link only changes the fragment of a page that shows the form.
+        for _ in range(2):
+            page.goto(f"{console.url}#password={local_password()}")
+            page.get_by_role("button", name="Sign out").click()
+            expect(page.get_by_text("~/.config/nuntwist/password")).to_be_visible()
+            assert local_password() not in page.url
+        console.context.close()
+        assert console.complaints == []
 
 
 def test_signing_out_leaves_nothing_on_the_page(console: Console) -> None:

@@ -16,8 +16,7 @@ from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.command_line import NUN_DB, url
 from tests.support.processes.harness import (
     LIMIT,
-    PASSWORD,
-    USER,
+    NO_CREDENTIALS,
     Process,
     clean_environment,
     no_trace_of_trouble,
@@ -44,14 +43,13 @@ def test_the_commands_print_what_the_guide_says(tmp_path: Path) -> None:
         re.sub(r"\b[45]013\b", lambda found: ports[found[0]], text)
         for text in (setup, "".join(blocks(GUIDE, "console")), program)
     )
-    program = program.replace('"nun", "nun-pwd"', f"{USER!r}, {PASSWORD!r}")
     functions = [f'nun-db() {{ {shlex.join(NUN_DB)} "$@"; }}', *re.findall(r"\w+\(\) .*", setup)]
 
     def prints(command: str, expected: str) -> bool:
         done = subprocess.run(
             ["bash", "-c", "\n".join([*functions, command])],
             cwd=tmp_path,
-            env=clean_environment(NUN_USER=USER, NUN_PWD=PASSWORD),
+            env=clean_environment(),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -62,7 +60,9 @@ def test_the_commands_print_what_the_guide_says(tmp_path: Path) -> None:
 
     with ExitStack() as stack:
         harbor, ship = (
-            stack.enter_context(Process(tmp_path / f"node-{number}", *options.split()))
+            stack.enter_context(
+                Process(tmp_path / f"node-{number}", *options.split(), variables=NO_CREDENTIALS)
+            )
             for number, options in enumerate(re.findall(r"nun-db start (.*) &", setup))
         )
         for step in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]:

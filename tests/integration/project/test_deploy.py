@@ -24,7 +24,7 @@ import yaml
 from nuntwist.cli.domain.command import TEMPLATES
 from nuntwist.config import make_config
 from tests.support.documents import block, blocks
-from tests.support.processes.harness import LIMIT, clean_environment, post, wait_until
+from tests.support.processes.harness import LIMIT, clean_environment, local_login, post, wait_until
 from tests.support.processes.ports import free_ports
 from tests.support.sources import SOURCES
 
@@ -249,7 +249,7 @@ def test_the_documented_command_starts_a_replica_set_on_one_machine(tmp_path: Pa
         node.wait_until_ready()
 
         def is_formed() -> bool:
-            state = str(post(node.http, "auth nun nun-pwd; cluster-state"))
+            state = str(post(node.http, f"{local_login()}; cluster-state"))
             return (state.count("Primary"), state.count("Secoundary")) == (1, 2)
 
         wait_until(is_formed, "three members")

@@ -13,7 +13,12 @@ import pytest
 
 from nuntwist.client import connect, requests, state
 from tests.support.documents import block, blocks_in
-from tests.support.processes.harness import LIMIT, PASSWORD, USER, Process
+from tests.support.processes.harness import (
+    LIMIT,
+    NO_CREDENTIALS,
+    Process,
+    local_login,
+)
 from tests.support.processes.programs import PYTEST, environment, python
 
 ROOT = Path(__file__).parents[3]
@@ -79,16 +84,16 @@ def programs() -> dict[str, str]:
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with Process(tmp_path_factory.mktemp("guide")) as node:
-        node.create("board", "board-token")
-        node.create("examples", "examples-token")
+    with Process(tmp_path_factory.mktemp("guide"), variables=NO_CREDENTIALS) as node:
+        for name in ("board", "examples"):
+            node.post(f"{local_login()}; create-db {name} {name}-token")
         yield f"http://127.0.0.1:{node.address('HTTP')[1]}"
 
 
 @pytest.mark.parametrize("name", programs())
 def test_a_program_prints_what_the_guide_says(name: str, url: str, tmp_path: Path) -> None:
     text = programs()[name].replace("http://127.0.0.1:3013", url)
-    (tmp_path / name).write_text(text.replace('"nun", "nun-pwd"', f"{USER!r}, {PASSWORD!r}"))
+    (tmp_path / name).write_text(text)
     assert python(tmp_path, name, TOKEN="board-token").splitlines() == re.findall(r"# → (.*)", text)
 
 

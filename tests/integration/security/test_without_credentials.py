@@ -1,4 +1,5 @@
-"""A node without credentials accepts only web pages from localhost, on every entry point."""
+"""A node without credentials accepts only web pages from localhost, on every entry point. So
+does a node with NunDB's well-known password."""
 
 from __future__ import annotations
 
@@ -8,16 +9,22 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes.harness import LIMIT, Process, wait_until
+from tests.support.processes.harness import (
+    LIMIT,
+    NO_CREDENTIALS,
+    Process,
+    local_login,
+    local_password,
+    wait_until,
+)
 
-NOBODY = {"NUN_USER": "", "NUN_PWD": ""}
 UPGRADE = (
     "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
     "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
 )
 JSON = "Sec-WebSocket-Protocol: nuntwist.v1\r\n"
 WAYS = {
-    "commands": ("HTTP", "POST /", "", "auth nun nun-pwd; use-db d t; set a 1"),
+    "commands": ("HTTP", "POST /", "", "use-db d t; set a 1"),
     "preflight": ("HTTP", "OPTIONS /v1/db/d/keys/a", "", ""),
     "read": ("HTTP", "GET /v1/db/d/keys?token=t", "", ""),
     "write": ("HTTP", "PUT /v1/db/d/keys/a?token=t", "", "1"),
@@ -49,13 +56,16 @@ def admitted(node: Process, host: str, origin: str | None) -> set[str]:
     return ways
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
+@pytest.fixture(scope="module", params=["", "nun-pwd"])
+def node(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Process]:
     directory = tmp_path_factory.mktemp("node")
     (directory / "public").mkdir()
     (directory / "public" / "draft.txt").touch()
-    with Process(directory, variables=NOBODY) as node:
-        node.post("auth nun nun-pwd; create-db d t")
+    variables = {"NUN_USER": request.param and "nun", "NUN_PWD": request.param}
+    with Process(directory, variables=variables) as node:
+        node.post(f"auth nun {request.param or local_password()}; create-db d t")
         yield node
 
 
@@ -126,9 +136,9 @@ def test_a_page_cannot_post_commands_to_the_tcp_port(node: Process) -> None:
 
 
 def test_nun_allowed_origins_admits_only_the_listed_pages(tmp_path: Path) -> None:
-    variables = {**NOBODY, "NUN_ALLOWED_ORIGINS": "http://app.test:8080"}
+    variables = {**NO_CREDENTIALS, "NUN_ALLOWED_ORIGINS": "http://app.test:8080"}
     with Process(tmp_path, variables=variables) as node:
-        node.post("auth nun nun-pwd; create-db d t")
+        node.post(f"{local_login()}; create-db d t")
         assert admitted(node, "127.0.0.1", "http://app.test:8080") == set(WAYS)
         assert admitted(node, "app.test:8080", None) == set(WAYS)
         assert admitted(node, "evil.example", None) == set()

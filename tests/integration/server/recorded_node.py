@@ -41,7 +41,7 @@ def record(frame: FrameType, event: str, _: object) -> None:
         name = frame.f_locals["state"].decode()
     elif name == "signal" and frame.f_locals["signalnum"] == signal.SIGHUP:
         name = "SIGHUP"
-    elif name == "Logger.info" and frame.f_locals["format"].endswith("is ready"):
+    elif name == "Logger.info" and "is ready" in frame.f_locals["format"]:
         name = "ready"
     if name in WANTED:
         steps[name] = None
@@ -99,7 +99,7 @@ def build(reactor: Any) -> Any:
     if KIND == "worker":
         main = ("127.0.0.1:1",)
         config = replace(config, role="reader", replicate_addresses=main, http_endpoints=())
-        return worker_node.WorkerService(WorkerPlan(config, "127.0.0.1:1/1", b"key"), reactor)
+        return worker_node.WorkerService(WorkerPlan(config, "127.0.0.1:1/1", b"key", "pw"), reactor)
     return _make_node(reactor, "http://127.0.0.1:1", is_first=True)
 
 

@@ -23,6 +23,7 @@ from twisted.logger import globalLogPublisher
 from urllib.request import urlopen
 from nuntwist import NodeConfig, NodeService
 from nuntwist.interfaces import IOplog
+from nuntwist.local_password import password_file, read_password
 from nuntwist.plugins import FileOplog
 from twisted.python.components import proxyForInterface
 
@@ -35,7 +36,8 @@ def process():
     return handlers, gc.get_threshold(), gc.get_freeze_count(), observers
 
 async def ask(reactor, port, commands, expected):
-    post = lambda: urlopen(f"http://127.0.0.1:{port}/", b"auth nun nun-pwd;" + commands).read()
+    login = f"auth nun {read_password(password_file())};".encode()
+    post = lambda: urlopen(f"http://127.0.0.1:{port}/", login + commands).read()
     while expected not in await threads.deferToThread(post):
         await task.deferLater(reactor, 0.05)
 
@@ -104,10 +106,11 @@ async def main(reactor):
     from nuntwist import NodeConfig, NodeService
     listeners = {"tcp_endpoints": (), "http_endpoints": ()}
     address = f"127.0.0.1:{sys.argv[1]}"
-    node = NodeService(NodeConfig(max_line=64, websocket_endpoints=[address], **listeners), reactor)
+    config = NodeConfig(password="pw", max_line=64, websocket_endpoints=[address], **listeners)
+    node = NodeService(config, reactor)
     node.startService()
     try:
-        answer = await exchange(reactor, int(sys.argv[1]), b"auth nun nun-pwd", False)
+        answer = await exchange(reactor, int(sys.argv[1]), b"auth nun pw", False)
         assert b"valid auth" in answer
         # The node would refuse this message: it is binary, and too long.
         assert await exchange(reactor, port, bytes(1000), True) == bytes(1000)

@@ -20,6 +20,7 @@ from tests.support.processes.harness import (
     Process,
     frame,
     json_lines,
+    local_login,
     no_trace_of_trouble,
 )
 
@@ -256,8 +257,6 @@ def test_without_configuration_it_listens_on_loopback_only_and_warns(
     with node:
         assert _listening(node) == {("127.0.0.1", port) for port in ports}
         assert (tmp_path / "dbs").is_dir()
-        (warning,) = [line for line in node.log.splitlines() if " warn " in line]
-        assert "No credentials are configured" in warning
-        assert node.post("auth nun nun-pwd") == "valid auth\n"
-        assert "nun-pwd" not in node.log
+        assert " warn " not in node.log
+        assert node.post(local_login()) == "valid auth\n"
         assert node.stop(signal.SIGINT) == 0

@@ -14,11 +14,10 @@ from urllib.request import Request, urlopen
 import pytest
 
 from nuntwist.errors import ConfigError
-from tests.support.processes.harness import LIMIT, ROOT, TWISTD, post, wait_until
+from tests.support.processes.harness import LIMIT, ROOT, TWISTD, local_login, post, wait_until
 from tests.support.processes.launcher import Launcher, clean_environment
 from tests.support.processes.ports import free_ports
 
-ADMIN = "auth nun nun-pwd;"
 PORT = re.compile(r"(?<=:)[0-9]{4}\b")
 
 
@@ -45,7 +44,7 @@ def running(name: str, directory: Path, nodes: int = 1) -> Iterator[dict[int, tu
 def test_the_validator_example_refuses_bad_cards_and_adds_the_author(tmp_path: Path) -> None:
     with running("validator.tac", tmp_path) as at:
         user = "create-user ana p;set-permissions ana rw *"
-        post(at[3013], f"{ADMIN}create-db board t;use-db board t;{user}")
+        post(at[3013], f"{local_login()};create-db board t;use-db board t;{user}")
         assert "a card needs a text" in post(at[3013], "use-db board t;set cards/1 {}")
         response = post(at[3013], 'use-db board ana p;set cards/1 {"text":"tea"};get cards/1')
         assert 'value {"text":"tea","author":"ana"}' in response
@@ -75,7 +74,8 @@ def test_the_replica_set_example_replicates_a_write_to_three_nodes(tmp_path: Pat
     with running("replica_set.tac", tmp_path, nodes=3) as at:
 
         def has(port: int, commands: str, expected: str, count: int = 1) -> None:
-            wait_until(lambda: post(at[port], ADMIN + commands).count(expected) == count, expected)
+            commands = f"{local_login()};{commands}"
+            wait_until(lambda: post(at[port], commands).count(expected) == count, expected)
 
         has(3013, "cluster-state json", '"member": true', 3)
         has(3023, "create-db d t;use-db d t;set k 1;get k", "value 1")

@@ -30,10 +30,10 @@ def test_the_logging_options_of_twist_apply(tmp_path: Path) -> None:
     file = tmp_path / "own.log"
     file.touch()
     options = (f"--log-file={file}", "--log-format", "json", "--log-level=warn")
-    node = Twist(tmp_path, *options, variables={"NUN_USER": "", "NUN_PWD": ""})
+    node = Twist(tmp_path, *options, variables={"NUN_PWD": "nun-pwd"})
     node.launch()
     try:
-        wait_until(lambda: "No credentials" in file.read_text(), "the warning")
+        wait_until(lambda: "well-known password" in file.read_text(), "the warning")
         node.stop()
     finally:
         if node.child is not None:

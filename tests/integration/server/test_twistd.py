@@ -103,8 +103,7 @@ def test_every_log_line_has_the_same_format(tmp_path: Path) -> None:
         assert all(LINE.fullmatch(line.rstrip("\n")) for line in lines), lines
         assert sum("starting up" in line for line in lines) == 1
         assert any("listening for TCP" in line for line in lines)
-        assert any("warn" in line and "No credentials" in line for line in lines)
-        assert "nun-pwd" not in "".join(lines)
+        assert any("without credentials" in line for line in lines)
     assert not (tmp_path / "twistd.pid").exists()
 
 

@@ -27,6 +27,7 @@ from tempfile import NamedTemporaryFile
 from types import TracebackType
 from typing import Self
 
+from nuntwist.local_password import ensure_password, password_file
 from nuntwist.storage.oplog.torn_writes import end_of_data
 from tests.support.log_formats import FORMAT_FAILURES
 from tests.support.processes.forkserver import CAN_FORK, Forked, fork_node
@@ -44,6 +45,7 @@ FIRST_PAUSE = 0.01
 LONGEST_PAUSE = 0.1
 """The bounds of the polling interval of :func:`wait_until`, in seconds."""
 OK = b"ok \n"
+NO_CREDENTIALS = {"NUN_USER": "", "NUN_PWD": ""}
 ANY_PORT = "tcp:0:interface=127.0.0.1"
 
 TEXT, BINARY, CLOSE, PING, PONG = 1, 2, 8, 9, 10
@@ -115,6 +117,16 @@ def run_to_end(
 def _can_fork(wrapper: Sequence[str], variables: Iterable[str]) -> bool:
     """Whether the fork server can start a node, which saves the time of its imports."""
     return CAN_FORK and not wrapper and all(name.startswith("NUN_") for name in variables)
+
+
+def local_password() -> str:
+    """Return the admin's password on the nodes that the tests start without credentials."""
+    return ensure_password(password_file())
+
+
+def local_login() -> str:
+    """Return the command that logs in as the admin of a node without credentials."""
+    return f"auth nun {local_password()}"
 
 
 class Process(Launcher):

@@ -289,7 +289,8 @@ def test_the_client_imports_neither_twisted_nor_the_server() -> None:
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True).stdout
     parts = {".".join(name.split(".")[:2]) for name in loaded.split()}
     assert {part for part in parts if part.startswith(("nuntwist.", "twisted", "autobahn"))} == {
-        "nuntwist.client"
+        "nuntwist.client",
+        "nuntwist.local_password",
     }
 
 

@@ -212,7 +212,7 @@ def test_commands_from_a_refused_origin_are_not_run(logged: list[str]) -> None:
     assert logged == [
         "web pages refused because of their origin or host: 1, the last one from"
         " 192.168.1.1, of the origin https://evil.example: this origin is not in"
-        " NUN_ALLOWED_ORIGINS; behind a proxy, set NUN_USER and NUN_PWD before you allow it"
+        " NUN_ALLOWED_ORIGINS"
     ]
     assert posted(node, TWO, b"use-db d t; get a", None) == (200, b"empty;value <Empty>\n")
     assert posted(node, TWO, body, "https://a.example") == (200, b"empty;empty")
@@ -232,7 +232,7 @@ def test_the_log_names_a_refused_origin_in_truncated_form(logged: list[str]) -> 
     assert logged == [
         "web pages refused because of their origin or host: 1, the last one from"
         f" 192.168.1.1:54321, of the origin https://evil.example{'x' * 80}: this origin is not in"
-        " NUN_ALLOWED_ORIGINS; behind a proxy, set NUN_USER and NUN_PWD before you allow it"
+        " NUN_ALLOWED_ORIGINS"
     ]
 
 

@@ -17,14 +17,14 @@ class Starting(ServicePart):
         self.lines: list[str] = []
         self.states: list[bytes] = []
         log = Logger(observer=lambda event: self.lines.append(formatEvent(event)))  # type: ignore[arg-type]  # a function will do
-        self.notice = ReadyNotice(lambda: self.why, [self], self.clock, log)
+        self.notice = ReadyNotice(lambda: self.why, "HTTP on 127.0.0.1:1", [self], self.clock, log)
         self.notice.startService()
 
     def announce(self, state: bytes) -> None:
         self.states.append(state)
 
     def said_ready(self) -> int:
-        return sum("is ready" in line for line in self.lines)
+        return sum(line.endswith("is ready: HTTP on 127.0.0.1:1") for line in self.lines)
 
 
 def test_a_node_alone_is_ready_at_once() -> None:

@@ -30,7 +30,7 @@ class Child(StringTransport):
         self.is_paused = False
         self.obstacle: str | None = None
         self.exits: list[int] = []
-        plan = WorkerPlan(NodeConfig(dbs_dir=str(directory)), "node:3014", b"")
+        plan = WorkerPlan(NodeConfig(dbs_dir=str(directory)), "node:3014", b"", "password")
         self.workers = Workers(
             1,
             plan,

@@ -95,11 +95,11 @@ def test_refused_logins_and_admin_commands_are_audited_too(noted: list[tuple[str
         "use-db nowhere hush",
         "use-db d hush",
         "use-db d ana hush",
-        "use-db d two hush words",
         "use-db d ana wrong",
-        "use-db $admin ana hush",
         "create-db e hush",
         "remove $$user_ana",
+        "use-db d two hush words",
+        "use-db $admin ana hush",
         "set a 1",
     ):
         client.ask(command)
@@ -107,12 +107,12 @@ def test_refused_logins_and_admin_commands_are_audited_too(noted: list[tuple[str
         ("nobody", "-", "use-db", "nowhere ***", "error there is no such database"),
         ("nobody", "-", "use-db", "d ***", "error Invalid token"),
         ("user ana", "d", "use-db", "d ana ***", "ok"),
-        # A word that is not a user's name may be part of a password, so it is masked.
-        ("user ana", "d", "use-db", "d *** ***", "error Invalid token"),
         ("user ana", "d", "use-db", "d ana ***", "error Invalid token"),
-        ("user ana", "d", "use-db", "$admin *** ***", "error Invalid token"),
         ("user ana", "d", "create-db", "e *** none", "error Not auth"),
         ("user ana", "d", "remove", "$$user_ana", "error permission denied"),
+        # A word that is not a user's name may be part of a password, so it is masked.
+        ("nobody", "-", "use-db", "d *** ***", "error Invalid token"),
+        ("nobody", "-", "use-db", "$admin *** ***", "error Invalid token"),
     ]
 
 

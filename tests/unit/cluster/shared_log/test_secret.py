@@ -17,7 +17,7 @@ from nuntwist.server.replicas import World
 from tests.support.memory_sets.engine_set import EngineSet
 
 OK = "ok \n"
-OLD, NEW = NodeConfig().peer_secret.decode(), "another secret of the set"
+OLD, NEW = NodeConfig().stored_secret.decode(), "another secret of the set"
 
 
 def with_data(replay: int | None = None) -> EngineSet:

@@ -55,7 +55,7 @@ def test_optional_arguments_follow_required_ones_and_rest_comes_last(
 @each_command
 def test_a_command_with_a_required_argument_has_an_error_text(command: ClassicCommand) -> None:
     needs_one = any(argument.default is None for argument in command.arguments)
-    assert bool(command.missing) == needs_one
+    assert (command.missing != "") == needs_one
 
 
 @each_command

@@ -88,7 +88,6 @@ def test_aliases_are_the_same_command() -> None:
         ("set-safe k", "set-safe must be followed by a version and key"),
         ("set-safe k  v", "set-safe must be followed by a version and key"),
         ("create-db d", "create-db must be followed by a token"),
-        ("use d", "use-db must be followed by a database name and a token"),
         ("drop-db", "drop-db must be followed by DB"),
         ("create-user ana", "create-user must contain a name and a token"),
         ("set-permissions ana ", "permission list is mandatory"),
@@ -105,7 +104,7 @@ def test_an_invalid_command_gets_the_expected_error_text(text: str, message: str
 @pytest.mark.parametrize("command", TABLE, ids=lambda command: command.word)
 def test_a_missing_argument_gets_the_error_text_from_the_table(command: ClassicCommand) -> None:
     needed = [argument for argument in command.arguments if argument.default is None]
-    if not needed:
+    if not needed or command.missing is None:
         assert parse(command.word.encode()).error is None
         return
     for count in range(len(needed)):
