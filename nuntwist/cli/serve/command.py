@@ -12,7 +12,13 @@ from typing import Final
 
 import click
 
-from nuntwist.base.addresses import host_and_port, ip_address, is_host_name, is_local
+from nuntwist.base.addresses import (
+    host_and_port,
+    ip_address,
+    is_host_name,
+    is_local,
+    parse_listeners,
+)
 from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.output import CliError, printable, remark
 from nuntwist.cli.serve import restart_loop
@@ -39,8 +45,12 @@ _UNSUPPORTED: Final = (
 @click.option(
     "--port", default=3013, envvar="PORT", type=click.IntRange(1, 65_535), help="The port  [PORT]"
 )
-@click.option("--bind", default="0.0.0.0", metavar="HOST", help="The address to listen on")
-def serve(folder: Path, name: str, port: int, bind: str) -> None:
+@click.option(
+    "--bind",
+    metavar="HOST",
+    help="The address to listen on  [default: that of NUN_HTTP_ADDR for this port, or 0.0.0.0]",
+)
+def serve(folder: Path, name: str, port: int, bind: str | None) -> None:
     """Run the application in DIR in production, with its accounts, on one port.
 
     This stores changed rules before it serves, and restarts a process that exits. All settings
@@ -50,7 +60,7 @@ def serve(folder: Path, name: str, port: int, bind: str) -> None:
     in PostgreSQL and S3. Then only nun-db apply changes the rules.
     """
     folder = folder.resolve()
-    address, url = addresses(bind, port)
+    address, url = addresses(default_bind(os.environ, port) if bind is None else bind, port)
     environment = node_environment(os.environ, address)
     environment |= {"NUN_APP": str(folder), "NUN_APP_DB": name}
     os.chdir(folder)
@@ -81,6 +91,18 @@ def _how_to_build(folder: Path) -> str:
         "run npm run build before you deploy. If Vite builds into dist/, first rename public/ to"
         ' static/, and set publicDir: "static" and build.outDir: "public" in its configuration'
     )
+
+
+def default_bind(given: Mapping[str, str], port: int) -> str:
+    """Return the host to listen on without ``--bind``. An address that ``NUN_HTTP_ADDR`` gives to
+    the port is kept, so that a node behind a proxy is not opened to the network."""
+    # The check of all settings reports an invalid one.
+    with suppress(ValueError):
+        for endpoint in parse_listeners(given.get("NUN_HTTP_ADDR", "")):
+            host, _, number = (host_and_port(endpoint) or "").rpartition(":")
+            if number == str(port) and host != "[::]":
+                return host
+    return "0.0.0.0"
 
 
 def addresses(bind: str, port: int) -> tuple[str, str]:

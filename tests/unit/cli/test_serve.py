@@ -60,6 +60,22 @@ def test_a_configured_listener_stays_unless_it_has_the_same_port(port: int, othe
     assert environment["NUN_HTTP_ADDR"] == ADDRESS + other
 
 
+@pytest.mark.parametrize(
+    ("setting", "host"),
+    [
+        ("", "0.0.0.0"),
+        ("127.0.0.1:80", "127.0.0.1"),
+        ("unix:/run/a,10.0.0.1:80", "10.0.0.1"),
+        ("[::1]:80", "[::1]"),
+        ("127.0.0.1:81", "0.0.0.0"),
+        ("[::]:80,0.0.0.0:80", "0.0.0.0"),
+        ("nonsense", "0.0.0.0"),
+    ],
+)
+def test_without_bind_the_configured_address_of_the_port_is_kept(setting: str, host: str) -> None:
+    assert serve.default_bind({"NUN_HTTP_ADDR": setting}, 80) == host
+
+
 def test_a_wildcard_address_is_reached_on_loopback() -> None:
     assert serve.addresses("::", 80) == ("[::]:80", "http://[::1]:80")
     assert serve.addresses("app.internal", 80) == ("app.internal:80", "http://app.internal:80")
