@@ -28,6 +28,7 @@ import click
 from nuntwist.base.addresses import has_credentials
 from nuntwist.base.sockets import open_socket
 from nuntwist.cli.output import CliError
+from nuntwist.local_password import default_password
 from nuntwist.protocol.classic.fixed_texts import INVALID_AUTH, NO_SUCH_RESTORE, VALID_AUTH
 
 if TYPE_CHECKING:
@@ -140,6 +141,11 @@ def _tunnel(url: SplitResult, timeout: float) -> socket.socket | None:
             return tunnel.dup()
     except OSError as error:
         raise OSError(f"{proxy}: {error.strerror or error}") from None
+
+
+def admin_password(option: str | None, urls: Iterable[str]) -> str:
+    """Return the password for the nodes at some URLs, given the value of ``--pwd``."""
+    return option or os.environ.get("NUN_PWD") or default_password(urls)
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,7 @@ from msgspec import json
 
 from nuntwist.accounts.config import sign_up_policy
 from nuntwist.cli.accounts import store
-from nuntwist.cli.classic_client import CommandRefused, RemoteNode
+from nuntwist.cli.classic_client import CommandRefused, RemoteNode, admin_password
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.python_client import confirm, require_terminal, yes_option
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
@@ -113,7 +113,8 @@ def _node() -> RemoteNode:
     node: RemoteNode = context.obj
     if context.get_parameter_source("host") is not click.core.ParameterSource.DEFAULT:
         return node
-    return replace(node, host=os.environ.get("ACCOUNTS_NODE") or node.host)
+    host = os.environ.get("ACCOUNTS_NODE") or node.host
+    return replace(node, host=host, password=admin_password(context.params["pwd"], [host]))
 
 
 def _warn_of_return(email: str) -> None:

@@ -12,6 +12,7 @@ from unittest import mock
 import pytest
 import requests
 
+from nuntwist import local_password
 from nuntwist.cli import classic_client
 from nuntwist.cli.accounts import store
 from nuntwist.testing import PASSWORD, USER, Connection
@@ -102,6 +103,18 @@ def test_the_function_runs_as_a_banned_user(site: Site, ann: Browser, delete: Ru
     outcome = delete(user, "--yes")
     assert f"Deleted {user} ({ANN})" in outcome.out, outcome
     assert site.value("caller") == [user, ["staff"], {"email": ANN, "name": "u"}]
+
+
+def test_the_local_password_is_not_sent_to_the_node_of_the_accounts_server(
+    delete: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(local_password, "read_password", lambda _: "the local password")
+    sent = []
+    monkeypatch.setattr(
+        classic_client.RemoteNode, "post_json", lambda node, *_: sent.append(node.password)
+    )
+    delete(ANN, "--yes", NUN_PWD="")
+    assert sent == ["nun-pwd"]
 
 
 def test_only_the_id_remains(server: Server, ann: Browser, delete: Run) -> None:
