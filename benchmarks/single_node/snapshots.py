@@ -131,5 +131,7 @@ def _backup(bench: Bench, node: Node) -> Iterator[Row]:
     seconds = node.command_line("backup", str(file))
     size = Path(file).stat().st_size / 1e6
     yield Row("backup-speed", "Backup to a file", "MB/s", Side([size / seconds]))
-    seconds = node.command_line("restore", "--force", "--db", DATABASE.decode(), str(file))
+    # A restore over the database would first make another backup.
+    node.command_line("drop-db", "--db", DATABASE.decode(), "--yes")
+    seconds = node.command_line("restore", "--db", DATABASE.decode(), str(file))
     yield Row("restore-speed", "Restore from it", "MB/s", Side([size / seconds]))

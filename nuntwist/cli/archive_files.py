@@ -65,6 +65,15 @@ def remove_incomplete(name: str) -> None:
             os.unlink(os.path.realpath(name) + INCOMPLETE)
 
 
+def remove_prefix(name: str) -> None:
+    """Remove all objects below ``s3://BUCKET/PREFIX``, or raise CliError."""
+    with _object(name) as (client, (bucket, prefix)):
+        paginator = client.get_paginator("list_objects_v2")
+        for listing in paginator.paginate(Bucket=bucket, Prefix=f"{prefix}/"):
+            for found in listing.get("Contents", ()):
+                client.delete_object(Bucket=bucket, Key=found["Key"])
+
+
 @contextlib.contextmanager
 def writing(name: str, force: bool, suffix: Callable[[], str] = lambda: "") -> Iterator[Write]:
     """Open a target for writing. It is created only if the ``with`` block raises no error.

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import click
 
 from nuntwist.cli.classic_client import word
 from nuntwist.cli.files.backup_folder import FOLDER_NAME
+
+DISCARD: Final = "--discard-replaced"
 
 
 def _names(_: click.Context, option: click.Parameter, names: tuple[str, ...]) -> list[str]:
@@ -29,6 +33,9 @@ force_option = click.option(
 )
 merge_option = click.option(
     "--merge", is_flag=True, help="Add the entries to existing databases; create missing ones"
+)
+discard_option = click.option(
+    DISCARD, "discard", is_flag=True, help="Keep no copy of the data that is replaced"
 )
 replace_option = click.option("--force", "-f", is_flag=True, help="Overwrite an existing file")
 folder_option = click.option(

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import islice
-from typing import IO, Final
+from typing import IO, Any, Final
 
 import click
 import msgspec
@@ -179,10 +179,15 @@ def fetch(
     return contents
 
 
+def node_state(node: RemoteNode) -> dict[str, Any]:
+    """Return a node's report of its state; it is empty if the node gives none."""
+    word, _, text = node.send("cluster-state json").partition(" ")
+    return msgspec.json.decode(text, type=dict) if word == "cluster-state-json" else {}
+
+
 def _warn_if_not_current(node: RemoteNode) -> None:
     """Warn if a node may lack acknowledged writes. A recovery needs such backups, so they work."""
-    word, _, text = node.send("cluster-state json").partition(" ")
-    state = msgspec.json.decode(text) if word == "cluster-state-json" else {}
+    state = node_state(node)
     if state.get("not_serving"):
         reason = state.get("stopped") or state["not_serving"]
         remark(printable(f"Warning: this copy is from a node that is not current ({reason})."))
@@ -215,7 +220,7 @@ def send(
     names: Sequence[str] = (),
     keys: int | None = None,
     files: FileRestore | None = None,
-    before_commit: Callable[[], None] = lambda: None,
+    before_change: Callable[[], None] = lambda: None,
 ) -> None:
     """Restore an archive, and print the result.
 
@@ -225,7 +230,8 @@ def send(
     :param keys: if given, the summary reports this number of keys instead of the node's count of
         entries, which also includes the token and the rules.
     :param files: where to find the objects of files; by default only in the node.
-    :param before_commit: called when all is sent. After it, a failure can have an unknown outcome.
+    :param before_change: called just before clients can see a change, which is at the commit unless
+        this is a merge. After it, a failure can have an unknown outcome.
     :raise CliError: if it failed.
     """
     began = time.monotonic()
@@ -247,11 +253,14 @@ def send(
                 blocks = with_records_first(references.head, file, used, lost)
                 pieces = _regrouped(islice(blocks, 1, None))
             has_sent_keys = True
+            if is_merge:
+                before_change()
             with progress("Sending", os.fstat(file.fileno()).st_size) as bar:
                 for data in pieces:
                     _send_pieces(node, number, data)
                     bar.update(len(data))
-            before_commit()
+            if not is_merge:
+                before_change()
             done = _commit(node, number)
         except BaseException as error:
             node.drop(f"restore-drop {number}")

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 
 import click
 
@@ -35,9 +35,12 @@ from nuntwist.cli.classic_client import (
 )
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.files.backups import FileBackup, name_missing
+from nuntwist.cli.offline_restore import data_directory
 from nuntwist.cli.output import CliError, complain, interruptible, remark, say, shown
+from nuntwist.cli.replaced import ReplacedData, bucket_of, options_to_undo, stopped_node, write_copy
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.errors import NodeError, counted
+from nuntwist.storage.data_directory import LOCK_NAME, is_lock_held
 
 
 @click.command()
@@ -45,10 +48,18 @@ from nuntwist.errors import NodeError, counted
 @replace_option
 @folder_option
 @click.option("--no-files", is_flag=True, help="Do not copy uploaded files")
+@click.option("--replaced", is_flag=True, hidden=True, help="Make the copy of restore-server")
 @click.argument("file")
 @click.pass_obj
 def backup(
-    node: RemoteNode, names: list[str], force: bool, folder: str | None, no_files: bool, file: str
+    node: RemoteNode,
+    *,
+    names: list[str],
+    force: bool,
+    folder: str | None,
+    no_files: bool,
+    replaced: bool,
+    file: str,
 ) -> None:
     """Copy databases of a running node into a file.
 
@@ -57,11 +68,29 @@ def backup(
     hashes of tokens. Uploaded files go into a folder that the backups of a directory share. Only a
     complete backup replaces FILE; one that lacks files is then written to FILE.incomplete.
     """
+    if replaced:
+        _keep_server_data(node, file)
+        return
     if no_files:
         refuse_unused("with --no-files", "folder")
     if folder is not None and os.path.basename(os.path.realpath(folder)) == FOLDER_NAME:
         raise click.UsageError(f"{FOLDER_NAME} keeps only the files of the backups beside it")
     make_backup(node, file, force=force, names=names, folder=folder, no_files=no_files)
+
+
+def _keep_server_data(node: RemoteNode, file: str) -> None:
+    """Copy the databases that ``restore-server`` replaces, also into the node's bucket.
+
+    That command lacks the node's settings, so it runs this one with them.
+    """
+    is_running = is_lock_held(data_directory() / LOCK_NAME)
+    with (
+        nullcontext(node) if is_running else stopped_node([]) as source,
+        ReplacedData() as replaced,
+    ):
+        write_copy(source, [], file)
+        if bucket := bucket_of(source):
+            replaced.keep_in(bucket, source, [], options_to_undo("force"))
 
 
 def make_backup(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import tempfile
+from dataclasses import dataclass
 from typing import IO, Final
 
 import click
@@ -19,6 +20,7 @@ from nuntwist.cli.archive_files import (
 from nuntwist.cli.archive_options import (
     chosen_mode,
     databases_option,
+    discard_option,
     folder_option,
     force_option,
     merge_option,
@@ -35,17 +37,36 @@ from nuntwist.cli.classic_client import (
 )
 from nuntwist.cli.files.backup_folder import BackupFolder
 from nuntwist.cli.files.backups import FileRestore, name_missing
-from nuntwist.cli.offline_restore import check_disk_space, private_node
+from nuntwist.cli.offline_restore import check_disk_space, data_directory, restoring_node
 from nuntwist.cli.output import CliError, interruptible, say, shown
+from nuntwist.cli.replaced import (
+    ReplacedData,
+    options_to_undo,
+    require_space_beside_copy,
+    stopped_node,
+)
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
 from nuntwist.database.ranges import Ranges, matched_by, union
 from nuntwist.errors import counted
-from nuntwist.storage.backups.format import ArchiveHead
 from nuntwist.storage.backups.references import References
 from nuntwist.storage.backups.selection import RestoreSelection
 from nuntwist.storage.backups.validation import is_name
 
 _PATTERN: Final = re.compile(r"\*|[^$*\s][^*\s]*\*?")
+_NO_MATCH: Final = (
+    "--pattern matches no key in the backup, so nothing was changed. A prefix needs * at its end,"
+    " and the backup must be older than the removal of the keys."
+)
+_NOT_FOR_CHECK: Final = (
+    "force",
+    "merge",
+    "new_name",
+    "missing",
+    "ranges",
+    "with_credentials",
+    "with_rules",
+    "allow_missing_files",
+)
 
 
 def _ranges(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]) -> Ranges | None:
@@ -66,6 +87,7 @@ def _ranges(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]
 )
 @force_option
 @merge_option
+@discard_option
 @click.option("--missing", is_flag=True, help="With --merge: only the keys that do not exist now")
 @click.option(
     "--pattern",
@@ -93,6 +115,7 @@ def restore(
     new_name: str | None,
     force: bool,
     merge: bool,
+    discard: bool,
     missing: bool,
     ranges: Ranges | None,
     with_credentials: bool,
@@ -107,25 +130,19 @@ def restore(
 
     FILE may be - for standard input, or s3://BUCKET/KEY. The whole file is verified before anything
     is sent. The restore is atomic, except with --merge, which applies entries as they arrive.
-    An existing database keeps its rules, token, users, permissions and signing keys. --check does
-    not contact a node. --offline needs no memory for the data that it replaces.
+    An existing database keeps its rules, token, users, permissions and signing keys. Its data is
+    first copied into a folder replaced-TIME. --check does not contact a node. --offline needs no
+    memory for the old data beside the new.
     """
     mode = chosen_mode(force, merge)
     if not force:
         refuse_unused("without --force", "offline")
+    if missing or not (force or merge):
+        refuse_unused("with --missing" if missing else "without --force or --merge", "discard")
     if offline:
         refuse_unused("with --offline", "new_name", *OF_A_NODE)
     if check:
-        options = (
-            "force",
-            "merge",
-            "new_name",
-            "missing",
-            "ranges",
-            "with_credentials",
-            "with_rules",
-        )
-        refuse_unused("with --check", *options, "allow_missing_files", *OF_A_NODE)
+        refuse_unused("with --check", *_NOT_FOR_CHECK, *OF_A_NODE)
     elif new_name is not None:
         _check_copy(names, new_name)
     else:
@@ -138,26 +155,90 @@ def restore(
         )
     original = names[0] if new_name else None
     files = FileRestore(BackupFolder.of(file, folder), original, allow_missing_files)
-    with reading(file) as archive:
+    with reading(file) as archive, ReplacedData() as replaced:
         contents = verify(archive, file, names)
         if check:
             _check_files(contents.references, names, files.folder)
             _describe(contents)
-        elif offline:
-            replaced = names or list(contents.counts)
-            check_disk_space(sum(contents.stored_bytes[name] for name in replaced))
-            with private_node(replaced) as private:
-                send(private, mode, archive, contents.counts, names, files=files)
+            return
+        transfer = _Transfer(archive, contents, names, mode, files, replaced, discard)
+        if offline:
+            transfer.into_stopped_node()
         elif new_name or ranges or missing:
-            assert contents.head is not None
-            selection = RestoreSelection(
-                names=[name.encode() for name in names or contents.counts],
-                ranges=ranges,
-                new_name=None if new_name is None else new_name.encode(),
-            )
-            _send_selection(node, mode, selection, head=contents.head, archive=archive, files=files)
+            transfer.send_selection(node, ranges, new_name)
         else:
-            send(node, mode, archive, contents.counts, names, files=files)
+            transfer.send_all(node)
+
+
+@dataclass
+class _Transfer:
+    """Sends a verified archive to a node, after it has kept what that replaces.
+
+    :ivar names: the databases to restore; empty for all.
+    :ivar discard: whether to keep nothing.
+    """
+
+    archive: IO[bytes]
+    contents: Contents
+    names: list[str]
+    mode: str
+    files: FileRestore
+    replaced: ReplacedData
+    discard: bool
+
+    @property
+    def _restored(self) -> list[str]:
+        return self.names or list(self.contents.counts)
+
+    def send_all(self, node: RemoteNode) -> None:
+        """Restore whole databases into a running node."""
+        self._keep(node, self._restored)
+        self._send(node, self.archive, self._restored, self.names)
+
+    def into_stopped_node(self) -> None:
+        """Restore whole databases into the data directory."""
+        size = check_disk_space(sum(self.contents.stored_bytes[name] for name in self._restored))
+        if not self.discard:
+            with stopped_node(self._restored) as node:
+                self._keep(node, self._restored, "--offline")
+            require_space_beside_copy(data_directory(), size)
+        with restoring_node(self._restored) as node:
+            self._send(node, self.archive, self._restored, self.names)
+
+    def send_selection(self, node: RemoteNode, ranges: Ranges | None, new_name: str | None) -> None:
+        """Restore some keys, or one database under another name, into a running node."""
+        head = self.contents.head
+        assert head is not None
+        selection = RestoreSelection(
+            names=[name.encode() for name in self._restored],
+            ranges=ranges,
+            new_name=None if new_name is None else new_name.encode(),
+        )
+        names = self._restored if new_name is None else [new_name]
+        if new_name is None and (absent := set(names).difference(node.databases(), ["$admin"])):
+            raise CliError(
+                f"The node has no database {shown(min(absent))} to merge into: restore it without"
+                " --missing and --pattern, or choose others with --db."
+            )
+        with tempfile.TemporaryFile(dir=scratch_directory()) as file:
+            with interruptible(INTERRUPTED), file_errors("a temporary file"):
+                if ranges is not None and selection.is_empty(head, self.archive):
+                    raise CliError(_NO_MATCH)
+                file.writelines(selection.archive(head, self.archive))
+                file.seek(0)
+            self._keep(node, names)
+            self._send(node, file, names, [])
+        if new_name is not None:
+            name = shown(new_name)
+            say(f"Only the admin can open {name}: it has no token, users, rules or links.")
+
+    def _keep(self, node: RemoteNode, names: list[str], *options: str) -> None:
+        if not self.discard and self.mode not in ("new", "missing"):
+            self.replaced.keep(node, names, [*options_to_undo(self.mode), *options])
+
+    def _send(self, node: RemoteNode, file: IO[bytes], held: list[str], names: list[str]) -> None:
+        confirm = self.replaced.confirm
+        send(node, self.mode, file, held, names, files=self.files, before_change=confirm)
 
 
 def _check_files(references: References, names: list[str], folder: BackupFolder | None) -> None:
@@ -203,37 +284,6 @@ def _restore_mode(
     elif mode == "merge":
         mode = "merge-all"
     return mode if with_rules else f"{mode}-keep-rules"
-
-
-def _send_selection(
-    node: RemoteNode,
-    mode: str,
-    selection: RestoreSelection,
-    head: ArchiveHead,
-    archive: IO[bytes],
-    files: FileRestore,
-) -> None:
-    if selection.new_name is not None:
-        names = [selection.new_name.decode()]
-    else:
-        names = [name.decode() for name in selection.names]
-        if absent := set(names).difference(node.databases(), ["$admin"]):
-            raise CliError(
-                f"The node has no database {shown(min(absent))} to merge into: restore it without"
-                " --missing and --pattern, or choose others with --db."
-            )
-    with tempfile.TemporaryFile(dir=scratch_directory()) as file:
-        with interruptible(INTERRUPTED), file_errors("a temporary file"):
-            if selection.ranges is not None and selection.is_empty(head, archive):
-                raise CliError(
-                    "--pattern matches no key in the backup, so nothing was changed. A prefix needs"
-                    " * at its end, and the backup must be older than the removal of the keys."
-                )
-            file.writelines(selection.archive(head, archive))
-            file.seek(0)
-        send(node, mode, file, names, files=files)
-    if selection.new_name is not None:
-        say(f"Only the admin can open {shown(names[0])}: it has no token, users, rules or links.")
 
 
 def _describe(contents: Contents) -> None:

@@ -25,8 +25,8 @@ import click
 from nuntwist.accounts.config import DATA_FILES, SECRET_FILE, SQLITE_FILE, PostgresLocation
 from nuntwist.cli.accounts import store
 from nuntwist.cli.archive_files import STANDARD, file_errors, reading, scratch_directory, writing
-from nuntwist.cli.output import CliError, printable, say, shown
-from nuntwist.storage.data_directory import flush_to_disk, sync_directory
+from nuntwist.cli.output import CliError, printable, remark, say, shown
+from nuntwist.storage.data_directory import flush_to_disk, make_directory, sync_directory
 
 SAME_SECRET: Final = (
     "The accounts keep their secret, so this server can sign in as any user of the server that made"
@@ -36,6 +36,10 @@ SAME_SECRET: Final = (
 _CHUNK_BYTES: Final = 1 << 20
 _DAMAGE: Final = (BadZipFile, zlib.error, EOFError, KeyError, RuntimeError, ValueError)
 """What ``zipfile`` raises for a damaged file, depending on where the damage is."""
+
+
+class _DamagedAccounts(CliError):
+    """The files of an accounts server are damaged or incomplete."""
 
 
 @click.command()
@@ -54,13 +58,40 @@ def copy_accounts(source: Path | PostgresLocation, file: str, force: bool) -> No
 
     :param force: whether to replace an existing ``file``.
     """
+    _write_backup(source, file, force)
+    if file != STANDARD:
+        say(f"Copied the accounts into {shown(file)}.")
+
+
+def keep_accounts(data: Path, file: Path) -> None:
+    """Write a backup of the accounts in a directory before a restore replaces them.
+
+    Damage must not prevent the restore that repairs it, so files that make no valid backup are
+    copied as they are, into the folder ``damaged-accounts`` beside ``file``.
+
+    :raise NodeError, OSError: if neither is possible.
+    """
+    try:
+        _write_backup(data, str(file), force=False)
+    except _DamagedAccounts:
+        folder = file.with_name("damaged-accounts")
+        make_directory(folder)
+        for name in DATA_FILES:
+            for path in data.glob(f"{name}*"):
+                with path.open("rb") as source, writing(str(folder / path.name), False) as write:
+                    while chunk := source.read(_CHUNK_BYTES):
+                        write(chunk)
+        remark(printable(f"The current accounts are damaged; their files are kept in {folder}."))
+
+
+def _write_backup(source: Path | PostgresLocation, file: str, force: bool) -> None:
     if isinstance(source, PostgresLocation):
         store.existing_schema(source)
     else:
         with file_errors(str(source)):
             names = os.listdir(source)
         if not set(DATA_FILES) <= set(names):
-            raise CliError(printable(f"{source} has no data of an accounts server."))
+            raise _DamagedAccounts(printable(f"{source} has no data of an accounts server."))
     with writing(file, force) as write, ExitStack() as cleanup:
         with file_errors("a temporary file"):
             temporary = cleanup.enter_context(tempfile.TemporaryDirectory(dir=scratch_directory()))
@@ -72,8 +103,6 @@ def copy_accounts(source: Path | PostgresLocation, file: str, force: bool) -> No
         with archive.open("rb") as packed:
             while chunk := packed.read(_CHUNK_BYTES):
                 write(chunk)
-    if file != STANDARD:
-        say(f"Copied the accounts into {shown(file)}.")
 
 
 @click.command()
@@ -176,11 +205,14 @@ def _copy_files(data: Path, temporary: Path) -> None:
             database.backup(copy)
             (verdict,) = copy.execute("PRAGMA quick_check(1)").fetchone()
     except sqlite3.Error as error:
-        raise CliError(printable(f"{data / SQLITE_FILE} cannot be copied: {error}.")) from None
+        is_damaged = error.sqlite_errorname.startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB"))
+        kind = _DamagedAccounts if is_damaged else CliError
+        raise kind(printable(f"{data / SQLITE_FILE} cannot be copied: {error}.")) from None
     # Fail if the copy is damaged. Otherwise the scheduled backups would gradually replace the
     # older, intact backups with damaged ones.
     if verdict != "ok":
-        raise CliError(printable(f"{data / SQLITE_FILE} is damaged: restore an earlier backup."))
+        sentence = f"{data / SQLITE_FILE} is damaged: restore an earlier backup."
+        raise _DamagedAccounts(printable(sentence))
     with file_errors(str(data / SECRET_FILE)):
         shutil.copyfile(data / SECRET_FILE, temporary / SECRET_FILE)
 

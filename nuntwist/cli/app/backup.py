@@ -14,7 +14,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -28,19 +28,26 @@ from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.app.copy_target import empty_directory, require_unused_target
-from nuntwist.cli.app.entrypoint import change_owner
 from nuntwist.cli.archive_files import INCOMPLETE, S3, STANDARD, file_errors, reading
+from nuntwist.cli.archive_options import DISCARD, discard_option
 from nuntwist.cli.archive_transfer import send, time_of_backup, verify
 from nuntwist.cli.backup import make_backup
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.cli.files.backups import FileRestore
-from nuntwist.cli.offline_restore import as_owner_of, check_disk_space, data_directory, private_node
+from nuntwist.cli.offline_restore import (
+    as_owner_of,
+    check_disk_space,
+    data_directory,
+    give_to_owner_of,
+)
 from nuntwist.cli.output import CliError, interruptible, printable, remark, say
+from nuntwist.cli.replaced import ARCHIVE, ReplacedData, options_to_undo
 from nuntwist.cli.restore_check import check_in_subprocess, has_node_started
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
+    DISCARD_REPLACED,
     NEW_SECRET,
     OUTCOME,
     OUTPUT,
@@ -60,8 +67,8 @@ from nuntwist.storage.data_directory import (
     sync_directory,
 )
 
-ARCHIVE: Final = "data.nun"
 ACCOUNTS: Final = "accounts.zip"
+MODE: Final = "force-keep-rules"
 RESTART_SECONDS: Final = 3600.0
 """How long a restore waits for ``nun-db serve`` to be ready again."""
 POLL_SECONDS: Final = 0.2
@@ -128,16 +135,24 @@ def _accounts_to_copy(children: record.ChildrenRecord | None) -> Path | Postgres
 @click.command("restore-app")
 @click.argument("folder", type=_folder)
 @click.option("--force", "-f", is_flag=True, help="Confirm that the current data is replaced")
+@discard_option
 @click.option("--copy", "is_copy", is_flag=True, help="Make a staging copy, which replaces nothing")
 @click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
 @click.pass_obj
 def restore_app(
-    node: RemoteNode, folder: Path, force: bool, is_copy: bool, allow_missing_files: bool
+    node: RemoteNode,
+    *,
+    folder: Path,
+    force: bool,
+    discard: bool,
+    is_copy: bool,
+    allow_missing_files: bool,
 ) -> None:
     """Replace the keys, files and accounts of nun-db serve by the backup in FOLDER.
 
     Run this with the environment of the server. A running server stops serving during the restore.
-    Tokens and users are restored too, and the rules stay those of the application.
+    Tokens and users are restored too, and the rules stay those of the application. The current data
+    is first copied into a folder replaced-TIME of NUN_DBS_DIR, which this command can restore.
 
     On a new volume, run it before the server. While no node has started there, it refuses an S3
     prefix or the location of a storage plugin that has snapshots, and says whether they are newer
@@ -155,7 +170,10 @@ def restore_app(
     if is_copy and (force or is_named):
         option = "--force" if force else "--host"
         raise CliError(f"With --copy, this needs an unused target: leave out {option}.")
-    if is_postgresql(os.environ.get("NUN_OPLOG", "")):
+    is_postgres = is_postgresql(os.environ.get("NUN_OPLOG", ""))
+    if discard and (is_copy or is_postgres):
+        raise CliError(f"This restore replaces nothing: leave out {DISCARD}.")
+    if is_postgres:
         if is_named:
             raise CliError("With NUN_OPLOG, this restores into PostgreSQL: leave out --host.")
         require_postgres_extra()
@@ -164,6 +182,8 @@ def restore_app(
         restore_into_postgres(folder / ARCHIVE, folder / ACCOUNTS, allow_missing_files, is_copy)
         return
     flags = [ALLOW_MISSING] if allow_missing_files else []
+    if discard or is_copy:
+        flags.append(DISCARD_REPLACED)
     if is_copy:
         _restore_copy(node, folder, [*flags, NEW_SECRET])
         return
@@ -222,14 +242,14 @@ def _restore_into_directory(
     with reading(str(folder / ARCHIVE)) as archive:
         contents = verify(archive, str(folder / ARCHIVE), [])
     with file_errors(str(data)), ExitStack() as cleanup:
-        check_disk_space(contents.stored_bytes.total(), _other_bytes(folder))
+        check_disk_space(contents.stored_bytes.total(), other_bytes(folder))
         is_running = is_lock_held(data / LOCK_NAME)
         _check_accounts(folder, is_running)
         if (is_running or is_named) and not request.root.is_dir():
             # Only nun-db serve can restart its node, so any other node restores online.
             if (folder / ACCOUNTS).exists():
                 raise CliError("The backup has accounts, but nun-db serve does not run this node.")
-            restore_keys(_served(node), folder, ALLOW_MISSING in flags)
+            _restore_online(_served(node), folder, list(contents.counts), flags)
             return
         request.root.mkdir(mode=0o700, exist_ok=True)
         lock_path = request.root / LOCK_NAME
@@ -242,30 +262,30 @@ def _restore_into_directory(
         _submit(request, is_running)
 
 
+def _restore_online(node: RemoteNode, folder: Path, names: list[str], flags: list[str]) -> None:
+    with ReplacedData() as replaced:
+        if DISCARD_REPLACED not in flags:
+            replaced.keep(node, names, options_to_undo(MODE))
+        restore_keys(node, folder, names, ALLOW_MISSING in flags, replaced.confirm)
+
+
 def restore_keys(
-    node: RemoteNode | None,
+    node: RemoteNode,
     folder: Path,
+    names: list[str],
     allow_missing_files: bool,
-    *,
-    before_commit: Callable[[], None] = lambda: None,
-    on_commit: Callable[[], None] = lambda: None,
+    before_commit: Callable[[], None],
 ) -> None:
     """Restore the keys and files of a backup, or raise NodeError.
 
-    :param node: a running node; None for the stopped one in the data directory.
+    :param names: the databases of the backup.
     :param before_commit: called just before the keys are replaced.
-    :param on_commit: called as soon as the keys are replaced, before the slow final snapshot.
     """
     path = str(folder / ARCHIVE)
     files = FileRestore(BackupFolder.of(path, None), None, allow_missing_files)
+    _link_files(folder)
     with reading(path) as archive:
-        names = verify(archive, path, []).counts
-        with private_node(names) if node is None else nullcontext(node) as target:
-            _link_files(folder)
-            send(
-                target, "force-keep-rules", archive, names, files=files, before_commit=before_commit
-            )
-            on_commit()
+        send(node, MODE, archive, names, files=files, before_change=before_commit)
 
 
 def _yield_memory_to_node() -> None:
@@ -286,13 +306,6 @@ def _served(node: RemoteNode) -> RemoteNode:
     return node
 
 
-def _give_to_owner_of(model: Path, directory: Path) -> None:
-    # A shell in a container runs as root, and the server does not.
-    if os.geteuid() == 0 and directory.exists():
-        owner = model.stat()
-        change_owner(str(directory), owner.st_uid, owner.st_gid)
-
-
 def _link_files(folder: Path) -> None:
     """Give the node hard links to the files of a staged backup, so that they need no space."""
     files = BackupFolder(str(folder / FOLDER_NAME))
@@ -304,7 +317,7 @@ def _link_files(folder: Path) -> None:
         for file in references.used():
             files.link_to_node(file)
     finally:
-        _give_to_owner_of(data_directory(), Path(files.node_store.location))
+        give_to_owner_of(data_directory(), Path(files.node_store.location))
 
 
 def _files_of(folder: Path) -> list[Path]:
@@ -313,7 +326,7 @@ def _files_of(folder: Path) -> list[Path]:
     return [path for path in paths if path.is_file()]
 
 
-def _other_bytes(folder: Path) -> int:
+def other_bytes(folder: Path) -> int:
     """Return the disk space for the accounts, and for the files that cannot be linked."""
     device = data_directory().stat().st_dev
     size = sum(file.st_size for file in map(Path.stat, _files_of(folder)) if file.st_dev != device)
@@ -349,7 +362,7 @@ def _prepare(request: RestoreRequest, folder: Path, flags: list[str]) -> None:
             flush_to_disk(file.fileno())
     for name in (OUTPUT, OUTCOME, *flags):
         (request.preparing / name).touch()
-    _give_to_owner_of(data_directory(), request.root)
+    give_to_owner_of(data_directory(), request.root)
     for directory, _, _ in os.walk(request.preparing):
         sync_directory(directory)
     sync_directory(str(data_directory()))

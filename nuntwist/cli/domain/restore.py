@@ -9,7 +9,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import Final
@@ -17,19 +18,40 @@ from typing import Final
 import click
 from dotenv import set_key
 
-from nuntwist.cli.accounts.backup import SAME_SECRET
+from nuntwist.accounts.config import SQLITE_FILE
+from nuntwist.cli.accounts.backup import SAME_SECRET, keep_accounts
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.archive_files import file_errors
+from nuntwist.cli.archive_options import DISCARD, discard_option
 from nuntwist.cli.archive_transfer import time_of_backup
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.python_client import client_errors
-from nuntwist.cli.restore_check import check_in_subprocess
+from nuntwist.cli.replaced import ReplacedData, keeping
+from nuntwist.cli.restore_check import check_in_subprocess, has_node_started
 from nuntwist.client.env_file import read_variables
+from nuntwist.storage.data_directory import make_directory
 
 SETTINGS: Final = Path("/etc/nuntwist/nuntwist.env")
 ACCOUNTS_DATA: Final = Path("/var/lib/private/accounts")
 NODE_DIRECTORY: Final = Path("/var/lib/nuntwist")
+REPLACED: Final = Path("/var/lib/nuntwist-replaced")
+"""Has the copies of what was replaced. They include settings, so the node must not own them."""
+_INSTALLATION: Final = (
+    "etc/nuntwist",
+    "etc/caddy",
+    "usr/local/bin/activate-release",
+    "usr/local/bin/nun-db",
+    *(
+        f"etc/systemd/system/{unit}{kind}.*"
+        for unit in ("nuntwist", "accounts", "settings")
+        for kind in ("", "-backup")
+    ),
+)
+"""What ``settings-backup.service`` packs, beside the active release."""
+_RELEASE: Final = Path("/srv/app/current")
 _NUN_DB: Final = (sys.executable, "-P", "-m", "nuntwist.cli")
+_LAUNCH: Final = (sys.executable, "-P", "-m", "nuntwist.cli.domain.launch")
+_SERVER_NUN_DB: Final = "/usr/local/bin/nun-db"
 _ARCHIVED_SETTINGS: Final = "etc/nuntwist/nuntwist.env"
 _USER: Final = "nuntwist"
 
@@ -47,6 +69,7 @@ def _assignment(text: str) -> tuple[str, str]:
     "--date", type=click.DateTime(["%Y-%m-%d"]), help="The day of the backups  [default: the last]"
 )
 @click.option("--force", is_flag=True, help="Replace the settings and the data of this server")
+@discard_option
 @click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
 @click.option(
     "--set",
@@ -57,9 +80,11 @@ def _assignment(text: str) -> tuple[str, str]:
     help="Change a restored setting of the node, such as NUN_S3_PREFIX",
 )
 def restore_server(
+    *,
     folder: Path,
     date: datetime | None,
     force: bool,
+    discard: bool,
     allow_missing_files: bool,
     assignments: tuple[tuple[str, str], ...],
 ) -> None:
@@ -70,6 +95,9 @@ def restore_server(
 
     The command refuses an S3 prefix or the location of a storage plugin that has the snapshots of
     another server. Choose a new one with --set.
+
+    What --force replaces is first copied into a folder of /var/lib/nuntwist-replaced, which this
+    command can restore.
     """
     if os.geteuid() != 0 or shutil.which("caddy") is None:
         raise CliError("Run this as root, on a machine that has Caddy.")
@@ -97,6 +125,105 @@ def restore_server(
     changes = dict(assignments)
     _check_storage(data, _archived_variables(settings) | changes)
 
+    with ReplacedData() as replaced:
+        is_kept = not discard and _keep_server(replaced)
+        replaced.confirm()
+        _replace_server(
+            settings, changes, data, options, accounts, needs_copy=not (is_kept or discard)
+        )
+    if accounts is not None:
+        say(SAME_SECRET)
+    say(printable(f"The server runs with the backup {data.stem}."))
+
+
+def _keep_server(replaced: ReplacedData) -> bool:
+    """Copy an installed server into a folder like that of its nightly backups, or raise CliError.
+
+    :return: False if no node has run with the current settings, so that nothing was copied.
+    """
+    has_accounts = (ACCOUNTS_DATA / SQLITE_FILE).exists()
+    with keeping():
+        if not _has_server_run():
+            if has_accounts:
+                raise CliError(f"{ACCOUNTS_DATA} has accounts without a server, so move it away")
+            return False
+        with _without_visitors():
+            folder = Path(replaced.new_folder(str(REPLACED)))
+            name = f"{datetime.now().astimezone():%Y-%m-%dT%H%M%S}"
+            for kind in ("nuntwist", "settings", "accounts"):
+                make_directory(folder / f"{kind}-backups")
+            _copy_installation(folder / f"settings-backups/{name}.tar.gz")
+            if has_accounts:
+                keep_accounts(ACCOUNTS_DATA, folder / f"accounts-backups/{name}.zip")
+            options = _copy_data(folder / f"nuntwist-backups/{name}.nun")
+        arguments = ["restore-server", "--force", *options, str(folder)]
+        replaced.add_instructions(str(folder), arguments)
+    return True
+
+
+def _has_server_run() -> bool:
+    if not SETTINGS.is_file():
+        return False
+    with client_errors():
+        variables = read_variables(SETTINGS)
+    return has_node_started(str(NODE_DIRECTORY / variables.get("NUN_DBS_DIR", "")))
+
+
+@contextmanager
+def _without_visitors() -> Iterator[None]:
+    """Stop Caddy, so that no write follows the copy. If the copy fails, the site returns."""
+    state = _run("systemctl", "show", "--value", "--property=ActiveState", "caddy", capture=True)
+    _run("systemctl", "stop", "caddy")
+    try:
+        yield
+    except BaseException:
+        if state.strip() == "active":
+            _run("systemctl", "start", "caddy")
+        raise
+
+
+def _copy_installation(archive: Path) -> None:
+    root = Path("/")
+    paths = [path for pattern in _INSTALLATION for path in root.glob(pattern)]
+    if _RELEASE.exists():
+        paths += [_RELEASE, _RELEASE.resolve()]
+    members = [path.relative_to(root) for path in paths]
+    archive.touch(0o600)
+    options = ("--create", "--gzip", "--exclude=.server-venv")
+    _run("tar", *options, "--file", archive, *members, cwd=root)
+    _run("sync", "--file-system", archive)
+
+
+def _copy_data(archive: Path) -> list[str]:
+    """Copy the databases and their files; return the options that their restore needs."""
+    try:
+        _run("systemctl", "start", "nuntwist")
+    except CliError:
+        # A release that does not start may be the reason for the restore, and its data is intact.
+        say("Copying the current data with the node stopped.")
+        _run("systemctl", "stop", "nuntwist")
+    command = (*_LAUNCH, SETTINGS, "backup", "--replaced", archive)
+    _run("env", f"NUN_DBS_DIR={NODE_DIRECTORY}", *command, cwd=NODE_DIRECTORY)
+    try:
+        _run(*_NUN_DB, "restore", "--check", archive, capture=True)
+    except CliError:
+        return ["--allow-missing-files"]
+    return []
+
+
+def _replace_server(
+    settings: Path,
+    changes: dict[str, str],
+    data: Path,
+    options: list[str],
+    accounts: Path | None,
+    *,
+    needs_copy: bool,
+) -> None:
+    """Restore the three backups, and start the server.
+
+    :param needs_copy: whether any databases that the node turns out to have must still be kept.
+    """
     try:
         # Visitors must not reach a node without its data, or be signed out by empty accounts.
         _run("systemctl", "disable", "--quiet", "--now", "caddy")
@@ -104,6 +231,9 @@ def restore_server(
         if accounts is not None:
             _run("systemctl", "stop", "accounts")
         _run("systemctl", "restart", "nuntwist")
+        # The restored release may have older packages, which keep no copy and lack the option.
+        if not needs_copy and DISCARD in _run(_SERVER_NUN_DB, "restore", "--help", capture=True):
+            options = [*options, DISCARD]
         _restore_data(data, options)
         # If the data is refused, the current keys stay, and so must the accounts that own them.
         if accounts is not None:
@@ -113,9 +243,6 @@ def restore_server(
         _run("sync", "--file-system", "/etc")
     except CliError as error:
         raise CliError(f"{error} The site is offline until you repeat this with --force.") from None
-    if accounts is not None:
-        say(SAME_SECRET)
-    say(printable(f"The server runs with the backup {data.stem}."))
 
 
 def _newest(directory: Path, pattern: str) -> Path:
@@ -161,7 +288,7 @@ def _restore_installation(archive: Path, changes: dict[str, str]) -> None:
 
 
 def _restore_data(archive: Path, options: list[str]) -> None:
-    restore: tuple[str | Path, ...] = ("/usr/local/bin/nun-db", "restore", *options, archive)
+    restore: tuple[str | Path, ...] = (_SERVER_NUN_DB, "restore", *options, archive)
     try:
         # A replica set, and a release with the packages of 2.0.0, can only restore online.
         _run(*restore)
@@ -178,8 +305,8 @@ def _restore_data(archive: Path, options: list[str]) -> None:
 def _restore_accounts(archive: Path) -> None:
     ACCOUNTS_DATA.parent.mkdir(mode=0o700, exist_ok=True)
     if ACCOUNTS_DATA.exists():
-        previous = ACCOUNTS_DATA.rename(f"{ACCOUNTS_DATA}-{int(time.time())}")
-        say(f"The previous accounts are in {previous}.")
+        with file_errors(str(ACCOUNTS_DATA)):
+            shutil.rmtree(ACCOUNTS_DATA)
     _unpack_accounts(archive, ACCOUNTS_DATA)
     _run("systemctl", "enable", "--quiet", "accounts", "accounts-backup")
     _run("systemctl", "start", "accounts")

@@ -44,6 +44,7 @@ class FileBackup(ExitStack):
     :param folder: where the objects go; None to leave them out.
     :ivar files: the files that the backup names.
     :ivar missing: those whose objects the node lacks, or has with damage.
+    :ivar failure: why the other objects were not all copied; empty if they were.
     """
 
     def __init__(self, node: RemoteNode, folder: BackupFolder | None) -> None:
@@ -55,6 +56,7 @@ class FileBackup(ExitStack):
         self._is_locked = False
         self.files: list[Reference] = []
         self.missing: list[Reference] = []
+        self.failure = ""
 
     def __enter__(self) -> FileBackup:
         if self._folder is not None:
@@ -89,6 +91,7 @@ class FileBackup(ExitStack):
             self._copy_into(folder)
         except (NodeError, OSError) as error:
             if self.files:
+                self.failure = str(error)
                 problems.append(f"its files were not all copied, because {error}")
         if self.missing:
             lost = counted(len(self.missing), "file")

@@ -12,19 +12,35 @@ import signal
 import sys
 from contextlib import redirect_stderr, redirect_stdout, suppress
 from io import BytesIO, TextIOWrapper
+from pathlib import Path
 from typing import Final
 
-from nuntwist.accounts.config import PENDING
+from nuntwist.accounts.config import PENDING, SQLITE_FILE
 from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts.store import served_directory
-from nuntwist.cli.app.backup import ACCOUNTS, ARCHIVE, restore_keys
-from nuntwist.cli.archive_transfer import time_of_backup
-from nuntwist.cli.offline_restore import data_directory
+from nuntwist.cli.app.backup import ACCOUNTS, MODE, other_bytes, restore_keys
+from nuntwist.cli.archive_files import reading
+from nuntwist.cli.archive_transfer import Contents, time_of_backup, verify
+from nuntwist.cli.classic_client import RemoteNode
+from nuntwist.cli.offline_restore import check_disk_space, data_directory, restoring_node
 from nuntwist.cli.output import remark, say
+from nuntwist.cli.replaced import (
+    ARCHIVE,
+    ReplacedData,
+    bucket_of,
+    existing_databases,
+    keeping,
+    options_to_undo,
+    require_space_beside_copy,
+    stopped_node,
+    write_copy,
+)
 from nuntwist.cli.restore_check import refuse_used_storage
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
+    DISCARD_REPLACED,
+    KEPT,
     NEW_SECRET,
     OUTCOME,
     OUTPUT,
@@ -33,7 +49,12 @@ from nuntwist.programs.serve.restore_request import (
 )
 from nuntwist.programs.serve.restored_accounts import switch_to_pending
 from nuntwist.server.children.record import ChildrenRecord, read_record, write_record
-from nuntwist.storage.data_directory import DiskFiles, make_directory, sync_directory
+from nuntwist.storage.data_directory import (
+    DiskFiles,
+    make_directory,
+    replace_durably,
+    sync_directory,
+)
 
 ATTEMPTS: Final = 2
 """How often a restore runs before the program gives up on an unknown outcome."""
@@ -45,35 +66,80 @@ _STILL_PENDING: Final = (
 
 def _restore(request: RestoreRequest, is_served: bool) -> None:
     folder = request.pending
+    path = str(folder / ARCHIVE)
+    # A server that completes an interrupted restore may have other settings than the command had.
+    refuse_used_storage(time_of_backup(path))
+    data_files = DiskFiles(str(data_directory()))
+    if read_record(data_files) is None:
+        # No node has run on this volume, so expect the application that has made the backup.
+        backup_record = read_record(DiskFiles(str(folder)))
+        has_accounts = (folder / ACCOUNTS).exists()
+        write_record(data_files, backup_record or ChildrenRecord(accounts=has_accounts))
+    with reading(path) as archive:
+        contents = verify(archive, path, [])
+    with ReplacedData() as replaced:
+        try:
+            _keep_once(request, contents, replaced)
+            _replace(request, list(contents.counts), replaced, is_served)
+        finally:
+            if not replaced.is_confirmed:
+                # The copy is about to be removed, so another attempt must make a new one.
+                (folder / KEPT).unlink(missing_ok=True)
+                sync_directory(str(folder))
+
+
+def _keep_once(request: RestoreRequest, contents: Contents, replaced: ReplacedData) -> None:
+    """Keep the current data, unless an earlier attempt has done so. No client has been served
+    since then, but the keys may already be those of the backup."""
+    folder = request.pending
+    if (folder / DISCARD_REPLACED).exists():
+        return
+    if (folder / KEPT).exists():
+        replaced.instructions = (folder / KEPT).read_text("utf-8").splitlines()
+        replaced.confirm()
+        return
+    size = check_disk_space(contents.stored_bytes.total(), other_bytes(folder))
+    with stopped_node(contents.counts) as node:
+        _keep(node, list(contents.counts), (folder / ACCOUNTS).exists(), replaced)
+    require_space_beside_copy(data_directory(), size)
+    replace_durably(DiskFiles(str(folder)), KEPT, "\n".join(replaced.instructions).encode())
+
+
+def _keep(
+    node: RemoteNode, names: list[str], restores_accounts: bool, replaced: ReplacedData
+) -> None:
+    """Write a folder like that of ``backup-app``, with all that the restore replaces."""
+    data = data_directory()
+    accounts_data = served_directory()
+    existing = existing_databases(node, names)
+    replaces_accounts = restores_accounts and (accounts_data / SQLITE_FILE).exists()
+    if not existing and not replaces_accounts:
+        return
+    with keeping():
+        folder = Path(replaced.new_folder(str(data)))
+        write_record(DiskFiles(str(folder)), read_record(DiskFiles(str(data))) or ChildrenRecord())
+        if replaces_accounts:
+            accounts.keep_accounts(accounts_data, folder / ACCOUNTS)
+        options = write_copy(node, existing or ["$admin"], str(folder / ARCHIVE))
+        replaced.add_instructions(str(folder), ["restore-app", "--force", *options, str(folder)])
+    # What was in a bucket must still outlast the volume. The accounts never were.
+    if existing and (bucket := bucket_of(node)):
+        replaced.keep_in(bucket, node, existing, options_to_undo(MODE))
+
+
+def _replace(
+    request: RestoreRequest, names: list[str], replaced: ReplacedData, is_served: bool
+) -> None:
+    folder = request.pending
     accounts_data = served_directory()
     unpacked = accounts_data / "unpacking"
     has_accounts = (folder / ACCOUNTS).exists()
 
     def begin_commit() -> None:
+        replaced.confirm()
         request.committing.touch()
         sync_directory(str(request.root))
 
-    def commit_accounts() -> None:
-        if has_accounts:
-            # The node switches to these accounts before it starts their server.
-            shutil.rmtree(accounts_data / PENDING, ignore_errors=True)
-            unpacked.rename(accounts_data / PENDING)
-            sync_directory(str(accounts_data))
-            say("restored the accounts")
-            if not is_served:
-                # The commands of `nun-db accounts` may run before the node does.
-                previous = switch_to_pending(accounts_data)
-                if os.listdir(previous):
-                    say(f"the previous accounts are in {previous}")
-        request.committing.unlink()
-
-    # A server that completes an interrupted restore may have other settings than the command had.
-    refuse_used_storage(time_of_backup(str(folder / ARCHIVE)))
-    data_files = DiskFiles(str(data_directory()))
-    if read_record(data_files) is None:
-        # No node has run on this volume, so expect the application that has made the backup.
-        backup_record = read_record(DiskFiles(str(folder)))
-        write_record(data_files, backup_record or ChildrenRecord(accounts=has_accounts))
     shutil.rmtree(unpacked, ignore_errors=True)
     try:
         if has_accounts:
@@ -83,12 +149,26 @@ def _restore(request: RestoreRequest, is_served: bool) -> None:
             accounts.unpack(str(folder / ACCOUNTS), unpacked, accounts_data.stat())
             if (folder / NEW_SECRET).exists():
                 accounts.replace_secret(unpacked)
-        allow_missing_files = (folder / ALLOW_MISSING).exists()
-        restore_keys(
-            None, folder, allow_missing_files, before_commit=begin_commit, on_commit=commit_accounts
-        )
+        with restoring_node(names) as node:
+            restore_keys(node, folder, names, (folder / ALLOW_MISSING).exists(), begin_commit)
+            # This precedes the slow final snapshot of the node.
+            if has_accounts:
+                _commit_accounts(unpacked, is_served)
+            request.committing.unlink()
     finally:
         shutil.rmtree(unpacked, ignore_errors=True)
+
+
+def _commit_accounts(unpacked: Path, is_served: bool) -> None:
+    accounts_data = unpacked.parent
+    # The node switches to these accounts before it starts their server.
+    shutil.rmtree(accounts_data / PENDING, ignore_errors=True)
+    unpacked.rename(accounts_data / PENDING)
+    sync_directory(str(accounts_data))
+    say("restored the accounts")
+    if not is_served:
+        # The commands of `nun-db accounts` may run before the node does.
+        switch_to_pending(accounts_data)
 
 
 def main(next_command: list[str]) -> None:
@@ -105,6 +185,10 @@ def main(next_command: list[str]) -> None:
             outcome = _complete(request, is_served=bool(next_command))
             if next_command:
                 remark("The backup is restored." if outcome == SUCCESS else outcome)
+                # The command that has requested the restore may be gone.
+                with suppress(OSError):
+                    if instructions := (request.finished / KEPT).read_text("utf-8"):
+                        remark(instructions)
     finally:
         os.close(lock)
     if request.pending.exists():

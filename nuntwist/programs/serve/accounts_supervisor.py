@@ -154,8 +154,8 @@ def _has_files(directory: Path) -> bool:
 
 
 def _switch_to_restored(directory: Path) -> None:
-    previous = switch_to_pending(directory)
-    _logger.info("the accounts were restored; the previous ones are in {path}", path=previous)
+    switch_to_pending(directory)
+    _logger.info("the accounts were restored")
 
 
 class _StateChannel(Protocol):

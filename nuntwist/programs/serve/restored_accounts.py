@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
-import time
 from pathlib import Path
 
 from nuntwist.accounts.config import DATA_FILES, PENDING
@@ -11,23 +9,19 @@ from nuntwist.errors import StartError
 from nuntwist.storage.data_directory import sync_directory
 
 
-def switch_to_pending(data: Path) -> Path:
+def switch_to_pending(data: Path) -> None:
     """Replace the files of a stopped server by those in ``PENDING``, or raise StartError.
-    After a crash, another call completes the work.
-
-    :return: the folder to which the previous files were moved.
+    After a crash, another call completes the work. The restore has kept the previous accounts.
     """
     try:
-        previous = Path(tempfile.mkdtemp(prefix=time.strftime("before-%Y-%m-%d-"), dir=data))
         for name in DATA_FILES:
             restored = data / PENDING / name
             if restored.exists():
-                # SQLite's write-ahead log must leave with its database.
-                for path in list(data.glob(f"{name}*")):
-                    path.rename(previous / path.name)
+                # SQLite must never apply the old write-ahead log to the restored database.
+                for path in list(data.glob(f"{name}-*")):
+                    path.unlink()
+                sync_directory(str(data))
                 restored.rename(data / name)
-        sync_directory(str(previous))
         sync_directory(str(data))
     except OSError as error:
         raise StartError(f"{data} cannot be read or written: {error.strerror}.") from None
-    return previous

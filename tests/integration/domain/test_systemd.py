@@ -18,6 +18,7 @@ from nuntwist.cli import main
 from nuntwist.client.env_file import env_file_variables
 from tests.support.documents import ROOT, block, blocks
 from tests.support.processes.harness import wait_until
+from tests.support.replaced_data import instructions
 from tests.support.servers.debian import Machine, require_containers, wheelhouse
 from tests.support.servers.s3 import WEED
 
@@ -231,6 +232,29 @@ def back_up(machine: Machine) -> None:
     assert machine.run(f"stat -c '%U %a' {secrets} | uniq") == "root 600"
 
 
+def restore_and_undo(machine: Machine) -> None:
+    """Restore a server whose node does not start, and get everything back that it had."""
+    machine.run("""
+        nun-db set -d app latest 1
+        echo SHOP_LATE=1 >> /etc/nuntwist/nuntwist.env
+        systemctl stop nuntwist
+        mkdir /run/systemd/system/nuntwist.service.d
+        cat > /run/systemd/system/nuntwist.service.d/fail.conf <<END
+[Service]
+ExecStartPre=+/bin/sh -c '! grep -q SHOP_LATE /etc/nuntwist/nuntwist.env'
+END
+        systemctl daemon-reload""")
+    ((get_back, remove),) = instructions(machine.run("nun-db restore-server --force backups"))
+    machine.run("nun-db get -d app latest", status=1)
+    machine.run("grep SHOP_LATE /etc/nuntwist/nuntwist.env", status=1)
+    folder = remove.split()[-1]
+    assert machine.run(f"find {folder} -perm /077") == ""
+    machine.run("rm -r /run/systemd/system/nuntwist.service.d; systemctl daemon-reload")
+    machine.run(f"{get_back} && {remove}")
+    assert machine.run("nun-db get -d app latest") == "1"
+    machine.run("grep SHOP_LATE /etc/nuntwist/nuntwist.env")
+
+
 def repair(machine: Machine) -> None:
     machine.run("""
         nun-db --strict --timeout 600 exec 'snapshot true app; oplog-clean'
@@ -284,6 +308,7 @@ def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machin
         check_site(second, token)
         assert describe(second) == {"version": 1, "variables": variables}
         assert second.run(enabled_units) == units
+        restore_and_undo(second)
         repair(second)
         check_site(second, token)
 

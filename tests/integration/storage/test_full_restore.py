@@ -19,6 +19,7 @@ from tests.support.documents import ROOT
 from tests.support.processes.command_line import NUN_DB
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.ports import free_ports
+from tests.support.replaced_data import instructions
 
 PASSWORD = "a-long-password"
 OPEN = '[auth]\nanonymous = "600/hour"\n[keys.note]\nread = "anyone"\n'
@@ -70,6 +71,10 @@ class FullServer:
         assert result.returncode == status, result.stdout + result.stderr
         return result.stdout + result.stderr
 
+    def get_back(self, output: str) -> None:
+        ((command, _),) = instructions(output)
+        self.run(command.removeprefix("nun-db"))
+
     def get(self, key: str) -> object:
         with connect(self.url, "app", user="admin", token=PASSWORD, timeout=LIMIT) as db:
             return db.get(key)
@@ -115,16 +120,19 @@ def test_a_full_application_is_restored_under_a_watcher(server: FullServer) -> N
         changes = iter(tab.watch("note"))
         assert next(changes).value == "new"
         assert "--offline" in server.run("restore --force backup/data.nun", status=1)
-        assert "--with-rules" not in server.run("restore-app --force backup")
+        output = server.run("restore-app --force backup")
+        assert "--with-rules" not in output
         assert server.get("note") == "old"
         assert server.admin.get_rules("app") == DEPLOYED
         assert any(change.value == "old" for change in changes)
+        server.get_back(output)
+        assert server.get("note") == "new"
 
 
 def test_the_deployed_rules_outlast_a_lost_volume_and_a_drop(server: FullServer) -> None:
     shutil.rmtree(server.data)
     server.data.mkdir()
-    server.run("restore-app --force backup")
+    assert "replaced" not in server.run("restore-app --force backup")
     with server.serving(DEPLOYED):
         assert server.get("note") == "old"
         assert server.admin.get_rules("app") == DEPLOYED
@@ -140,7 +148,12 @@ def test_a_failed_offline_restore_leaves_the_old_data(server: FullServer) -> Non
         assert server.get("note") == "new"
         assert "used by another process" in server.run(restore, status=1)
     settings = {"NUN_APP": ".", "NUN_APP_DB": "shop", "NUN_WORKERS": "2", "NUN_LOG_FORMAT": "json"}
-    assert "restored 2 databases" in server.run(restore, 0, **settings)
+    output = server.run(restore, 0, **settings)
+    assert "restored 2 databases" in output
+    assert len(list(server.data.glob("replaced-*"))) == 1
+    server.get_back(output)
+    with server.serving(OPEN):
+        assert server.get("note") == "new"
 
 
 @pytest.mark.parametrize("has_committed", [False, True])
@@ -165,9 +178,13 @@ def test_a_stop_ends_the_server_and_the_next_start_finishes_the_restore(
     with server.serving(WITH_ACCOUNTS):
         assert server.get("note") == "old"
         assert "late@a.test" not in server.run("accounts list")
-        server.run("accounts set-password --create late@a.test")
-    server.run("restore-app --force backup")
+        assert len(list(server.data.glob("replaced-*"))) == 1
+        server.get_back((tmp_path / "log").read_text())
+        assert server.get("note") == "new"
+        assert "late@a.test" in server.run("accounts list")
+    server.run("restore-app --force --discard-replaced backup")
     assert "late@a.test" not in server.run("accounts list")
+    assert len(list(server.data.glob("replaced-*"))) == 2
 
 
 def test_a_signal_does_not_take_the_private_node_from_its_restore(

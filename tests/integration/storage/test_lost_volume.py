@@ -19,6 +19,7 @@ from tests.support.processes.instances import NUN_DB, Served, nun_db
 from tests.support.processes.ports import free_ports
 from tests.support.processes.production import Production, lose_disks, shell, upload
 from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
+from tests.support.replaced_data import instructions
 from tests.support.servers.s3 import BUCKET, Seaweed, objects_under, snapshot_settings
 
 GUIDE = ROOT / "docs/operations/backups.md"
@@ -125,6 +126,38 @@ def test_an_application_returns_with_the_upload_and_the_job_of_its_last_day(
         wait_until(lambda: "sent" in ann.send("GET", "/v1/db/app/keys/reminded").text, "the job")
         assert "deleted 1 file" in container.run("nun-db files purge -d app")
         container.run("nun-db status")
+
+
+def test_replaced_data_that_came_from_s3_outlasts_the_volume(
+    container: Container, s3: Seaweed
+) -> None:
+    ann = Visitor(container.port)
+    with container.serve() as server:
+        server.ready()
+        ann.sign_in()
+        ann.photo(upload="last night")
+        container.run("nun-db backup-app /data/backup")
+        ann.photo(upload="today")
+        server.stop()
+    container.lose_volume()
+    container.run(RESTORE_ACCOUNTS)
+    with container.serve() as server:
+        server.ready()
+        _, (get_back, _) = instructions(container.run(RESTORE))
+        assert ann.photo() == "last night"
+        container.run("nun-db files adopt --yes; nun-db files purge -d app")
+        server.stop()
+    shutil.rmtree(container.volume.with_name("lost"))
+    container.lose_volume()
+    container.run(RESTORE_ACCOUNTS)
+    with container.serve() as server:
+        server.ready()
+        assert "kept the replaced data in s3://" in container.run(get_back)
+        assert ann.photo() == "today"
+        server.stop()
+    too_small = "NUN_MAX_MEMORY=100 nun-db restore --force --offline /data/backup/data.nun"
+    assert "does not fit" in container.run(too_small, status=1)
+    assert str(objects_under(s3.client, container.root)).count("/data.nun") == 2
 
 
 @pytest.mark.parametrize(

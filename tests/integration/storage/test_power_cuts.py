@@ -167,7 +167,6 @@ def cut_under_load(machine: PoweredMachine, ann: Visitor) -> None:
 def cut_during_a_restore(machine: PoweredMachine, ann: Visitor, backup: Path) -> None:
     """Cut when the restore is requested, when it writes to the log, and when it has ended."""
     request = RestoreRequest(machine.data)
-    accounts = machine.data / "accounts"
 
     ann.photo(upload="sunset")
     command = machine.spawn("restore-app", "--force", backup)
@@ -189,7 +188,7 @@ def cut_during_a_restore(machine: PoweredMachine, ann: Visitor, backup: Path) ->
     machine.serve()
     assert ann.photo() == "sunrise"
     assert ann.send("GET", COUNTS + "a").status_code == 404
-    assert list(accounts.glob("before-*/accounts.sqlite3"))
+    assert list(machine.data.glob("replaced-*/accounts.zip"))
 
 
 def test_an_application_comes_back_after_each_power_cut(machine: PoweredMachine) -> None:

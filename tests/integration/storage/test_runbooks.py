@@ -259,6 +259,7 @@ def test_erase_a_value(shop: Shop) -> None:
 
 def test_erase_removed_values_each_month(shop: Shop) -> None:
     script = RUNBOOKS["Erase removed values each month"].replace("/root/", "")
+    script = script.replace("/var/lib/nuntwist", str(shop.node.data))
     for name in ("shop", "other"):
         with shop.connect(name) as db:
             db.set("customers/7", "Ann Example")
@@ -278,6 +279,9 @@ def test_erase_removed_values_each_month(shop: Shop) -> None:
     shop.shell(recover.format("after-erasure") + "; nun-db restore --force --db shop before.nun")
     assert shop.read("orders/late") == {"orders/late": 1}
     shop.check_books()
+    assert list(shop.node.data.glob("replaced-*"))
+    shop.shell(script)
+    assert not list(shop.node.data.glob("replaced-*"))
 
 
 def test_free_memory(start: Start) -> None:

@@ -14,19 +14,21 @@ import pytest
 from nuntwist.accounts.config import PENDING
 from nuntwist.cli import restore_check
 from nuntwist.cli.app import backup
+from nuntwist.cli.archive_transfer import Contents
 from nuntwist.cli.output import CliError
+from nuntwist.cli.replaced import ARCHIVE
 from nuntwist.cli.serve import restore
-from nuntwist.programs.serve.restore_request import RestoreRequest
+from nuntwist.programs.serve.restore_request import DISCARD_REPLACED, RestoreRequest
 
 
 def script_attempts(monkeypatch: pytest.MonkeyPatch, *outcomes: str) -> None:
     """Decide for each transfer of the keys whether it is refused, is unknown, or succeeds."""
     remaining = iter(outcomes)
 
-    def send(*_: object, files: object, before_commit: Callable[[], None]) -> None:
+    def send(*_: object, files: object, before_change: Callable[[], None]) -> None:
         outcome = next(remaining)
         if outcome != "refused":
-            before_commit()
+            before_change()
         if outcome != "succeeds":
             raise CliError(outcome)
 
@@ -41,13 +43,16 @@ def requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RestoreRequest
     for name in ("signal", "time_of_backup"):
         monkeypatch.setattr(restore, name, Mock())
     monkeypatch.setattr("nuntwist.cli.accounts.backup.unpack", Mock())
-    for name in ("verify", "_link_files"):
-        monkeypatch.setattr(backup, name, Mock())
+    monkeypatch.setattr(backup, "_link_files", Mock())
+    monkeypatch.setattr(restore, "verify", lambda *_: Contents("empty"))
+    monkeypatch.setattr(restore, "existing_databases", lambda *_: ["app"])
+    monkeypatch.setattr(restore, "write_copy", lambda *_: [])
     script_attempts(monkeypatch, "succeeds")
-    monkeypatch.setattr(backup, "private_node", nullcontext)
+    for name in ("stopped_node", "restoring_node"):
+        monkeypatch.setattr(restore, name, nullcontext)
     request = RestoreRequest(tmp_path)
     request.pending.mkdir(parents=True)
-    (request.pending / backup.ARCHIVE).touch()
+    (request.pending / ARCHIVE).touch()
     (request.pending / backup.ACCOUNTS).touch()
     return request
 
@@ -60,7 +65,7 @@ def test_the_accounts_follow_the_keys_before_the_node_writes_its_snapshot(
         yield
         raise OSError
 
-    monkeypatch.setattr(backup, "private_node", node_that_fails_to_stop)
+    monkeypatch.setattr(restore, "restoring_node", node_that_fails_to_stop)
     restore.main([])
     assert (tmp_path / "accounts" / PENDING).is_dir()
 
@@ -95,6 +100,9 @@ def test_an_unknown_outcome_keeps_the_node_from_starting_until_a_restore_succeed
     restore.main(["node"])
     assert (tmp_path / "accounts" / PENDING).is_dir()
     execute.assert_called_once()
+    # A later attempt would have copied keys and accounts that do not belong together.
+    (copy,) = tmp_path.glob("replaced-*")
+    assert f"restore-app --force {copy}" in (requested.finished / "output").read_text()
 
 
 def test_a_refusal_before_the_commit_ends_the_request(
@@ -104,6 +112,33 @@ def test_a_refusal_before_the_commit_ends_the_request(
     restore.main([])
     assert requested.finished.exists()
     assert not (tmp_path / "accounts" / PENDING).exists()
+    assert list(tmp_path.glob("replaced-*")) == []
+
+
+@pytest.mark.parametrize("discards", [False, True])
+def test_a_copy_that_leaves_no_room_for_the_restore_ends_the_request(
+    requested: RestoreRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, discards: bool
+) -> None:
+    def disk_usage(_: object) -> Mock:
+        return Mock(total=1 << 40, free=0 if list(tmp_path.glob("replaced-*")) else 1 << 40)
+
+    monkeypatch.setattr("shutil.disk_usage", disk_usage)
+    if discards:
+        (requested.pending / DISCARD_REPLACED).touch()
+    restore.main([])
+    assert ("add --discard-replaced" in (requested.finished / "outcome").read_text()) != discards
+    assert (tmp_path / "accounts" / PENDING).exists() == discards
+    assert list(tmp_path.glob("replaced-*")) == []
+
+
+def test_damaged_accounts_are_kept_as_they_are(requested: RestoreRequest, tmp_path: Path) -> None:
+    (tmp_path / "accounts").mkdir()
+    (tmp_path / "accounts/secret").write_text("s3cret")
+    (tmp_path / "accounts/accounts.sqlite3").write_text("damaged" * 1000)
+    restore.main([])
+    assert (requested.finished / "outcome").read_text() == "restored"
+    (kept,) = tmp_path.glob("replaced-*/damaged-accounts/accounts.sqlite3")
+    assert kept.read_text() == "damaged" * 1000
 
 
 def test_a_server_completes_no_restore_that_would_replace_the_snapshots_of_another(

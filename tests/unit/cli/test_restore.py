@@ -57,7 +57,7 @@ def test_restoring_over_a_database_needs_force_or_merge(run: Run, node: MemoryNo
     is_refused(run("-h", "http://a", "restore", "--db", "e", FILE), "already exists: e; --force")
     before = all_of(node, "d")
     node.post("use-db d t; set key-1 changed; set new v")
-    done = run("-h", "http://a", "restore", "--force", FILE)
+    done = run("-h", "http://a", "restore", "--force", "--discard-replaced", FILE)
     assert done == (0, "restored 3 databases, 2,502 entries in T s\n", "")
     assert all_of(node, "d") == before
     node.post("use-db d t; remove key-1; set new v")

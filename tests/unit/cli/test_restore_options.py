@@ -139,7 +139,7 @@ def test_a_restore_does_not_bring_back_revoked_credentials_by_default(
     administer(site, "create-user bob hush", "set-permissions bob r *", "remove orders/1")
     if not is_sorted:
         site.node.node.catalogue.by_name[b"d"].key_index.discard()
-    assert run(*RESTORE, mode).out.splitlines()[2:] == [
+    assert run(*RESTORE, mode, "--discard-replaced").out.splitlines()[2:] == [
         "  d: the permissions of ana",
         "  d: the signing keys",
         "  d: the token",
@@ -237,7 +237,7 @@ def test_a_restore_keeps_the_current_rules_and_computes_their_counts(
     site.node.settle()
     assert rules_text(site) == QA
     assert values(site)["questions/1"]["votes"] == 1
-    assert "kept" not in run(*RESTORE, mode, *options, "--with-rules").out
+    assert "current rules" not in run(*RESTORE, mode, *options, "--with-rules").out
     assert rules_text(site) == (archived if would_change else QA)
 
 
@@ -246,5 +246,5 @@ def test_a_database_without_rules_gets_those_of_the_backup(run: Run, site: Site,
     archived = rules_text(site)
     run(*BACKUP)
     site.admin.call("set_rules", text=None)
-    assert "kept" not in run(*RESTORE, mode).out
+    assert "current rules" not in run(*RESTORE, mode).out
     assert rules_text(site) == archived

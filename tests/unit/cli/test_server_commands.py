@@ -132,3 +132,33 @@ def test_the_accounts_are_replaced_only_after_the_data(
     (directory,) = offline_directories
     unit = Path(restore.__file__).parent / "templates/systemd/nuntwist.service"
     assert f"\nWorkingDirectory={directory}\n" in unit.read_text()
+
+
+@pytest.mark.parametrize("outcome", ["kept", "refused", "discarded"])
+def test_a_server_is_replaced_only_after_it_was_copied(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcome: str
+) -> None:
+    commands = []
+
+    def run(command: list[str], **_: object) -> subprocess.CompletedProcess[str]:
+        commands.append(" ".join(map(str, command)))
+        has_failed = "--replaced" in command and outcome != "kept"
+        output = "--discard-replaced" if "--help" in command else "active"
+        return subprocess.CompletedProcess(command, int(has_failed), output)
+
+    monkeypatch.setattr(subprocess, "run", run)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(shutil, "which", str)
+    for name in ("time_of_backup", "_has_server_run", "_copy_installation"):
+        monkeypatch.setattr(restore, name, Mock(return_value="yes"))
+    for name in ("ACCOUNTS_DATA", "REPLACED"):
+        monkeypatch.setattr(restore, name, tmp_path / name)
+    for kind, suffix in (("nuntwist", "nun"), ("settings", "tar.gz")):
+        (tmp_path / f"{kind}-backups").mkdir()
+        (tmp_path / f"{kind}-backups/2026-01-01T1.{suffix}").touch()
+    options = ["--discard-replaced"] if outcome == "discarded" else []
+    main(["restore-server", str(tmp_path), "--force", *options])
+    assert bool(list(tmp_path.glob("REPLACED/replaced-*"))) == (outcome == "kept")
+    is_replaced = any("--with-rules --discard-replaced" in command for command in commands)
+    assert is_replaced == (outcome != "refused")
+    assert (commands[-1] == "systemctl start caddy") == (outcome == "refused")

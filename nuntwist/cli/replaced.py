@@ -1,0 +1,259 @@
+"""Keeps the data that a restore replaces, as an ordinary backup in a folder ``replaced-TIME``.
+
+The command that has replaced the data can therefore also bring it back. The copy should last as
+long as the data would have, so it goes into the node's bucket if there is one, and otherwise into
+the data directory. It never goes into the working directory or beside the backup, because those
+may be served, committed, or copied with each later backup.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Final, Self
+
+import click
+
+from nuntwist.base.log_entry import LogEntry
+from nuntwist.cli.archive_files import S3, exists, remove_prefix, writing
+from nuntwist.cli.archive_options import DISCARD
+from nuntwist.cli.archive_transfer import INTERRUPTED, fetch, node_state
+from nuntwist.cli.classic_client import RemoteNode
+from nuntwist.cli.files.backup_folder import BackupFolder
+from nuntwist.cli.files.backups import FileBackup
+from nuntwist.cli.offline_restore import (
+    give_to_owner_of,
+    lack_of_space,
+    private_node,
+    recover_from_interruption,
+)
+from nuntwist.cli.output import CliError, interruptible, printable, say
+from nuntwist.errors import NodeError
+from nuntwist.storage.data_directory import make_directory, sync_directory
+
+ARCHIVE: Final = "data.nun"
+_ADMIN: Final = "$admin"
+
+
+class ReplacedData:
+    """The copies that one restore keeps. Use it as a context manager around the whole restore.
+
+    At the end, it prints how to get the data back. If the restore has failed before
+    :meth:`confirm`, nothing was replaced, and it removes the copies instead.
+
+    :ivar instructions: the lines that it prints.
+    :ivar is_confirmed: whether any data may have been replaced.
+    """
+
+    def __init__(self) -> None:
+        self.instructions: list[str] = []
+        self._folders: list[str] = []
+        self.is_confirmed = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        if error_type is None or self.is_confirmed:
+            for line in self.instructions:
+                say(line)
+            return
+        for folder in self._folders:
+            if folder.startswith(S3):
+                with suppress(NodeError):
+                    remove_prefix(folder)
+            else:
+                shutil.rmtree(folder, ignore_errors=True)
+
+    def confirm(self) -> None:
+        """Keep the copies whatever happens next. Call this before the first data is replaced."""
+        self.is_confirmed = True
+
+    def keep(self, node: RemoteNode, names: Iterable[str], options: Sequence[str]) -> None:
+        """Keep those of the named databases that exist, or raise CliError.
+
+        :param options: what ``restore --force`` needs besides to bring back all that is replaced.
+        """
+        if existing := existing_databases(node, names):
+            self.keep_in(bucket_of(node) or _local_place(), node, existing, options)
+
+    def keep_in(
+        self, place: str, node: RemoteNode, names: Sequence[str], options: Sequence[str]
+    ) -> None:
+        """Keep databases in a new folder of a directory or an S3 prefix, or raise CliError.
+
+        :param names: databases that exist; empty for all.
+        """
+        with keeping():
+            folder = self.new_folder(place)
+            archive = f"{folder}/{ARCHIVE}"
+            restore = ["restore", "--force", *options, *write_copy(node, names, archive), archive]
+            self.add_instructions(folder, [*_connection_options(), *restore])
+
+    def new_folder(self, place: str) -> str:
+        """Return an unused folder in a directory or an S3 prefix. Only its owner can open it."""
+        for seconds in count(int(time.time())):
+            folder = f"{place}/{time.strftime('replaced-%Y%m%dT%H%M%SZ', time.gmtime(seconds))}"
+            if _claim(folder):
+                break
+        self._folders.append(folder)
+        return folder
+
+    def add_instructions(self, folder: str, arguments: Sequence[str]) -> None:
+        """Finish a copy.
+
+        :param arguments: those of ``nun-db`` that bring its data back.
+        """
+        if folder.startswith(S3):
+            endpoint = os.environ.get("NUN_S3_API_URL")
+            service = ["--endpoint-url", endpoint] if endpoint else []
+            removal = ["aws", *service, "s3", "rm", "--recursive", f"{folder}/"]
+        else:
+            give_to_owner_of(Path(folder).parent, Path(folder))
+            removal = ["rm", "-r", folder]
+        self.instructions += [
+            printable(f"kept the replaced data in {folder}"),
+            printable(f"  to get it back: nun-db {shlex.join(arguments)}"),
+            printable(f"  to remove it:   {shlex.join(removal)}"),
+        ]
+
+
+def options_to_undo(mode: str) -> list[str]:
+    """Return the options with which ``restore --force`` undoes a restore. Credentials and rules
+    that the restore leaves alone must stay current then too.
+
+    :param mode: a key of :data:`nuntwist.storage.backups.restore.MODES`.
+    """
+    if mode == "merge":
+        # This is a merge of the keys that match a pattern, and those are never internal ones.
+        return []
+    credentials = [] if "-data" in mode else ["--with-credentials"]
+    return credentials if mode.endswith("-keep-rules") else [*credentials, "--with-rules"]
+
+
+@contextmanager
+def keeping() -> Iterator[None]:
+    """Turn any failure to make a copy into a refusal of the restore."""
+    with interruptible(INTERRUPTED):
+        try:
+            yield
+        except (NodeError, OSError) as error:
+            raise _refusal(str(error)) from None
+
+
+def _refusal(reason: str) -> CliError:
+    return CliError(
+        printable(
+            f"Nothing was changed, because the data that would be replaced cannot be kept:"
+            f" {reason.rstrip('.')}. Remove the cause, or add {DISCARD} to go on without a copy."
+        )
+    )
+
+
+def require_space_beside_copy(directory: Path, size: int) -> None:
+    """Refuse a restore whose ``size`` bytes have fitted into a directory only without the copy."""
+    if reason := lack_of_space(directory, size):
+        raise _refusal(f"beside the copy, the restore {reason}")
+
+
+@contextmanager
+def stopped_node(replaced: Iterable[str]) -> Iterator[RemoteNode]:
+    """Run a private node that has all the data of the data directory, to make a copy of it."""
+    recover_from_interruption(replaced)
+    with private_node([]) as node:
+        yield node
+
+
+def existing_databases(node: RemoteNode, names: Iterable[str]) -> list[str]:
+    """Return those of the named databases that a node has; none if that is only an empty $admin."""
+    existing = sorted(node.databases().keys() & set(names))
+    if existing == [_ADMIN] and not fetch(node, existing, lambda *_: None).counts[_ADMIN]:
+        return []
+    return existing
+
+
+def write_copy(node: RemoteNode, names: Sequence[str], archive: str) -> list[str]:
+    """Write a backup that leaves the node its reserve of disk space, or raise NodeError.
+
+    Unlike ``nun-db backup``, it succeeds without the files that the node has lost, because a
+    restore is the way to repair those.
+
+    :param names: databases that exist; empty for all.
+    :return: the options that a restore of this backup needs.
+    """
+
+    def take(data: bytes, _: list[LogEntry]) -> None:
+        files.keep_alive()
+        directory = Path(archive).parent
+        if not archive.startswith(S3) and lack_of_space(directory, len(data)):
+            raise CliError(f"the disk of {directory.parent} has too little free space")
+        write(data)
+
+    with (
+        writing(archive, force=False) as write,
+        FileBackup(node, BackupFolder.of(archive)) as files,
+    ):
+        contents = fetch(node, names, take)
+        files.copy(contents.references)
+        if files.failure:
+            raise CliError(files.failure)
+    return ["--allow-missing-files"] if files.missing else []
+
+
+def bucket_of(node: RemoteNode) -> str | None:
+    """Return the S3 prefix of the node's snapshots, or else that of its uploaded files."""
+    get = os.environ.get
+    if (get("NUN_STORAGE_WRITE_STRATEGY") or get("NUN_STORAGE_STRATEGY")) == "s3":
+        prefix = f"{S3}{get('NUN_S3_BUCKET', '')}/{get('NUN_S3_PREFIX', '').strip('/')}"
+    else:
+        prefix = get("NUN_FILES", "")
+    if not prefix.startswith(S3):
+        return None
+    state = node_state(node)
+    # The prefix of such a node may belong to another one, such as the original of a staging copy.
+    is_foreign = state.get("unsettled") or state.get("not_saving")
+    return None if is_foreign else prefix.rstrip("/")
+
+
+def _local_place() -> str:
+    """Return the data directory, or the user's directory for state on a machine without one."""
+    data = os.path.expanduser(os.environ.get("NUN_DBS_DIR", ""))
+    if os.path.isdir(data) and os.access(data, os.W_OK):
+        return os.path.abspath(data)
+    state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    if not os.path.isabs(state):
+        raise _refusal("there is no home directory, and XDG_STATE_HOME is not an absolute path")
+    return os.path.join(state, "nuntwist")
+
+
+def _claim(folder: str) -> bool:
+    """Create a folder; return False if an earlier restore of the same second has done so."""
+    if folder.startswith(S3):
+        return not exists(f"{folder}/{ARCHIVE}")
+    place = os.path.dirname(folder)
+    make_directory(place)
+    try:
+        os.mkdir(folder, 0o700)
+    except FileExistsError:
+        return False
+    sync_directory(place)
+    return True
+
+
+def _connection_options() -> list[str]:
+    """Return the options of the running command that select its node, without the password."""
+    context = click.get_current_context(silent=True)
+    if context is None:
+        return []
+    root = context.find_root()
+    options = []
+    for name in ("host", "user", "ca_file"):
+        if root.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+            options += ["--" + name.replace("_", "-"), root.params[name]]
+    return options
