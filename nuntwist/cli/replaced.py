@@ -12,7 +12,7 @@ import os
 import shlex
 import shutil
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -20,7 +20,7 @@ from typing import Final, Self
 
 import click
 
-from nuntwist.base.log_entry import LogEntry
+from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.cli.archive_files import S3, exists, remove_prefix, writing
 from nuntwist.cli.archive_options import DISCARD
 from nuntwist.cli.archive_transfer import INTERRUPTED, fetch, node_state
@@ -34,7 +34,9 @@ from nuntwist.cli.offline_restore import (
     recover_from_interruption,
 )
 from nuntwist.cli.output import CliError, interruptible, printable, say
+from nuntwist.database.database import CONNECTIONS_KEY, RESTORED, RULES_KEY
 from nuntwist.errors import NodeError
+from nuntwist.storage.backups.credentials import is_credential
 from nuntwist.storage.data_directory import make_directory, sync_directory
 
 ARCHIVE: Final = "data.nun"
@@ -80,7 +82,7 @@ class ReplacedData:
 
         :param options: what ``restore --force`` needs besides to bring back all that is replaced.
         """
-        if existing := existing_databases(node, names):
+        if existing := replaced_databases(node, names, options):
             self.keep_in(bucket_of(node) or _local_place(), node, existing, options)
 
     def keep_in(
@@ -170,12 +172,44 @@ def stopped_node(replaced: Iterable[str]) -> Iterator[RemoteNode]:
         yield node
 
 
-def existing_databases(node: RemoteNode, names: Iterable[str]) -> list[str]:
-    """Return those of the named databases that a node has; none if that is only an empty $admin."""
+def replaced_databases(node: RemoteNode, names: Iterable[str], options: Sequence[str]) -> list[str]:
+    """Return those of the named databases that a node has; none if a restore replaces no entry.
+
+    :param options: the result of :func:`options_to_undo` for that restore.
+    """
+
+    def is_replaced(key: bytes) -> bool:
+        if is_credential(key):
+            return "--with-credentials" in options
+        if key == RULES_KEY:
+            return "--with-rules" in options
+        return key not in (CONNECTIONS_KEY, RESTORED)
+
     existing = sorted(node.databases().keys() & set(names))
-    if existing == [_ADMIN] and not fetch(node, existing, lambda *_: None).counts[_ADMIN]:
-        return []
-    return existing
+    ordinary = [name for name in existing if name != _ADMIN]
+    if ordinary and _has_key(node, ordinary, is_replaced):
+        return existing
+    if _ADMIN in existing and _has_key(node, [_ADMIN], lambda _: True):
+        return existing
+    return []
+
+
+class _KeyFound(Exception):
+    """Ends the search of :func:`_has_key`."""
+
+
+def _has_key(node: RemoteNode, names: list[str], matches: Callable[[bytes], bool]) -> bool:
+    """Whether a backup of some databases has a matching key. It is read only up to that key."""
+
+    def take(_: bytes, entries: list[LogEntry]) -> None:
+        if any(matches(entry[KEY]) for entry in entries):
+            raise _KeyFound
+
+    try:
+        fetch(node, names, take)
+    except _KeyFound:
+        return True
+    return False
 
 
 def write_copy(node: RemoteNode, names: Sequence[str], archive: str) -> list[str]:

@@ -28,9 +28,9 @@ from nuntwist.cli.replaced import (
     ARCHIVE,
     ReplacedData,
     bucket_of,
-    existing_databases,
     keeping,
     options_to_undo,
+    replaced_databases,
     require_space_beside_copy,
     stopped_node,
     write_copy,
@@ -111,7 +111,7 @@ def _keep(
     """Write a folder like that of ``backup-app``, with all that the restore replaces."""
     data = data_directory()
     accounts_data = served_directory()
-    existing = existing_databases(node, names)
+    existing = replaced_databases(node, names, options_to_undo(MODE))
     replaces_accounts = restores_accounts and (accounts_data / SQLITE_FILE).exists()
     if not existing and not replaces_accounts:
         return

@@ -45,7 +45,7 @@ def requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RestoreRequest
     monkeypatch.setattr("nuntwist.cli.accounts.backup.unpack", Mock())
     monkeypatch.setattr(backup, "_link_files", Mock())
     monkeypatch.setattr(restore, "verify", lambda *_: Contents("empty"))
-    monkeypatch.setattr(restore, "existing_databases", lambda *_: ["app"])
+    monkeypatch.setattr(restore, "replaced_databases", lambda *_: ["app"])
     monkeypatch.setattr(restore, "write_copy", lambda *_: [])
     script_attempts(monkeypatch, "succeeds")
     for name in ("stopped_node", "restoring_node"):

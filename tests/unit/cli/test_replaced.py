@@ -113,6 +113,7 @@ def test_the_way_back_leaves_revoked_credentials_revoked(
         "-h http://b restore --force x",
         "-h http://b restore --merge x",
         "-h http://a restore --merge --missing x",
+        "-h http://a restore --force -d d x",
         "-h http://a restore --force -d d --as other x",
         "-h http://a import --force -d other -t t lines",
     ],
@@ -120,6 +121,11 @@ def test_the_way_back_leaves_revoked_credentials_revoked(
 def test_a_restore_that_replaces_nothing_keeps_nothing(run: Run, place: Path, command: str) -> None:
     assert run(*command.split()).status == 0
     assert not place.exists()
+
+
+@pytest.mark.parametrize("option", ["--with-credentials", "--with-rules"])
+def test_credentials_and_rules_are_kept_without_any_key(run: Run, place: Path, option: str) -> None:
+    assert instructions(run(*A, "restore", "--force", "-d", "d", option, "x").out)
 
 
 def test_the_keys_of_the_admin_database_are_kept(run: Run, node: MemoryNode, place: Path) -> None:
