@@ -404,18 +404,18 @@ export class Database {
     await this.#write("remove", checked({ key }, options, `signal ${CONDITIONS}`));
   }
 
-  /** Remove all keys of a pattern, in transactions of 1,000 keys. `removed` is null for a user who
-   * may not list them. `more` is always false, so a loop that tests it ends.
+  /** Remove all keys of a pattern, in transactions of 1,000 keys. `more` is always false, so a
+   * loop that tests it ends.
    * @param {string} pattern @param {{signal?: AbortSignal}} [options]
-   * @returns {Promise<{removed: number | null, more: boolean}>} */
+   * @returns {Promise<{removed: number, more: boolean}>} */
   async removeMatching(pattern, options) {
     const params = checked({ pattern }, options);
     let total = 0;
     for (;;) {
       const session = this.#session;
       const { removed, more } = await this.#write("remove", params);
-      total += removed ?? 0;
-      if (!more) return { removed: removed === null ? null : total, more };
+      total += removed;
+      if (!more) return { removed: total, more };
       // Do not remove the remaining keys as another user.
       if (session.connection.ended) throw session.connection.ended;
     }

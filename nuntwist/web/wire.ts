@@ -81,7 +81,7 @@ export interface WriteResult {
   version: string;
   value: any;
   values: number[];
-  removed: number | null;
+  removed: number;
   more: boolean;
 }
 

@@ -138,7 +138,7 @@ def permissions(data: bytes) -> None:
     for letter in b"rwixla":
         one = bytes((letter,))
         assert not found.allow(one, key) or found.names(one)
-    assert found.lists(key) or not found.lists_all
+    assert not found.allow(b"l", key) or found.reaches(b"l", key)
     for pattern in text.replace(b"|", b",").split(b","):
         wild = pattern.startswith(b"*") or pattern.endswith(b"*")
         assert wild or matches(pattern, key) == (pattern in key)

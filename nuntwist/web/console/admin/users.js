@@ -29,7 +29,8 @@ const REFRESH_MS = 15_000;
 const USER_PREFIX = "$$user_";
 const SYNTAX =
   "Write letters, a space and patterns, as in “rwl cards/*,=title|i =count”. " +
-  "The letters are r (read), w (write), i (increment), x (remove), l (list), a (arbiter) and s (link).";
+  "The letters are r (read), w (write), i (increment), x (remove), l (list), a (arbiter) and s (link). " +
+  "Without any l, each r also allows listing.";
 
 /** @param {string} title @param {string} token */
 function showToken(title, token) {

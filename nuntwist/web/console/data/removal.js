@@ -19,7 +19,7 @@ import {
 /** @import { Child } from "../ui/dom.js" */
 /** @import { Context } from "../views.js" */
 /** A function that removes one batch of keys, and reports whether more remain.
- * @typedef {(signal: AbortSignal) => Promise<{removed: number | null, more: boolean}>} Step */
+ * @typedef {(signal: AbortSignal) => Promise<{removed: number, more: boolean}>} Step */
 
 /** How many of the selected keys the confirmation dialog lists. */
 const MAX_NAMED = 5;
@@ -45,7 +45,7 @@ function askAndRemove(context, total, details, step) {
       for (let more = true; more; ) {
         fill(progress, `Removed ${number(done)} of ${counted(total, "key")}.`);
         const result = await step(life.signal);
-        done += result.removed ?? 0;
+        done += result.removed;
         bar.value = done;
         more = result.more;
       }

@@ -93,14 +93,14 @@ def test_the_permission_l_limits_the_keys_that_are_listed(
     ),
     st.text("ab-", max_size=4).map(str.encode),
 )
-def test_a_key_is_listed_if_no_group_has_l_or_one_with_l_matches(
+def test_a_key_is_listed_by_the_groups_with_l_or_else_by_those_with_r(
     groups: list[tuple[str, str]], key: bytes
 ) -> None:
     permissions = Permissions("|".join(f"{a} {b}" for a, b in groups).encode())
     named = [(a, b.encode()) for a, b in groups if "l" in a]
+    named = named or [(a, b.encode()) for a, b in groups if "r" in a]
     fits = [matches(b, key) for a, b in named if (set(a), b) != ({"l"}, b"-")]
-    assert permissions.lists(key) == (not named or any(fits))
-    assert permissions.lists_all == (not named)
+    assert permissions.allow(b"l", key) == any(fits)
 
 
 # -- listing and creating users --
