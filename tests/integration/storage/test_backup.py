@@ -304,22 +304,12 @@ def test_an_export_can_be_imported_and_a_bad_line_imports_nothing(
     assert "bad" not in databases(node)
 
 
-def test_a_database_is_copied_live_from_another_node(start: Start) -> None:
+def test_another_node_is_refused_as_the_source_of_an_import(start: Start) -> None:
     node, other = start(), start()
     node.create("shop")
-    node.admin("use-db shop tok", "set-permissions all rw *")
-    with node.select("shop") as client:
-        client.send(b"".join(b"set key-%d v;%d\n" % (n, n) for n in range(3_000)))
-        for _ in range(3_000):
-            client.line()
-        client.ask("set large " + "x" * 900_000)
-        client.ask("set larger " + "y" * 900_000)
     words = ("--db", "shop", "--token", "tok", "--source-user", USER, "--source-pwd", PASSWORD)
-    copied = run(other, "import", "--host", url(node), *words)
-    assert done(copied).startswith("restored 1 database, 3,004 entries in ")
-    assert lines_of(other, "shop") == lines_of(node, "shop")
-    asked = post(other.address("HTTP"), "use-db shop tok; set k v; remove k")
-    assert asked == "empty;empty;permission denied\n"
+    is_refused(run(other, "import", "--host", url(node), *words), "run nun-db export there")
+    assert "shop" not in databases(other)
 
 
 # -- S3 --------------------------------------------------------------------------------------------

@@ -70,20 +70,17 @@ class FakeNunDB:
     read tokens.
 
     :ivar keys: the value and version of each key.
-    :ivar limit: the maximum length of a response; a longer one is replaced by status 413.
     """
 
     def __init__(self, token: str, keys: dict[str, tuple[str, int]]) -> None:
         self.token = token
         self.keys = keys
-        self.limit = 1 << 30
         self.gone: set[str] = set()
 
-    def __call__(self, body: str) -> str | tuple[int, str]:
+    def __call__(self, body: str) -> str:
         self._admin = self._selected = False
         parts = [self._respond(part.strip()) for part in body.split(";") if part.strip()]
-        response = ";".join(parts)
-        return (413, "too large\n") if len(response) > self.limit else response
+        return ";".join(parts)
 
     def _respond(self, command: str) -> str:
         word, _, rest = command.partition(" ")
@@ -98,12 +95,13 @@ class FakeNunDB:
                 return "Not a valid database name"
             self._selected = token == self.token
             return "empty" if self._selected else "Invalid token"
+        if word not in ("keys", "get-safe"):
+            return f"unknown command: {word}"
         if not self._selected:
             return "error no-db-selected\n"
         if word == "keys":
             seen = sorted(key for key in self.keys if self._admin or not key.startswith("$$"))
             return f"keys {''.join(f',{key}' for key in seen)}\n"
-        assert word == "get-safe"
         if rest in self.gone or rest not in self.keys:
             return "value-version 1 <Empty>\n"
         value, version = self.keys[rest]

@@ -282,13 +282,6 @@ def test_a_restored_copy_deletes_nothing_until_it_adopts_the_store(
     assert run(*B, "files", "purge", "-d", "d").out == "deleted 1 file, 4 bytes\n"
 
 
-def test_an_import_from_a_server_says_that_it_copies_no_files(run: Run, node: MemoryNode) -> None:
-    attach(node, "photos/1")
-    result = run(*B, "import", "-d", "d", "--token", "t", "--host", "http://a")
-    assert result.status == 1
-    assert "The files of 1 key were not copied" in result.err
-
-
 def test_a_purge_can_cancel_unfinished_uploads(run: Run, node: MemoryNode) -> None:
     used = attach(node, "photos/1")
     upload(node, node.page("d", "t"), "photos/2", b"data")

@@ -248,7 +248,7 @@ def test_a_server_is_copied_with_only_the_database_token(
     )
     assert "shop : none" in fresh.admin().ask("debug list-dbs")
     asked = [body for host, body in net.bodies if host == "s"]
-    assert len(asked) == 4
+    assert len(asked) == 5
     assert not any("auth" in body for body in asked)
 
 
@@ -271,19 +271,6 @@ def test_the_source_password_can_come_from_the_environment(run: Run, source: Fak
     is_refused(run(*words), "--source-user needs --source-pwd or NUN_SOURCE_PWD.")
     is_refused(run(*words, NUN_SOURCE_PWD="no"), "http://s does not accept this user and password")
     assert run(*words, NUN_SOURCE_PWD="pw").status == 0
-
-
-def test_a_batch_with_too_large_a_response_is_retried_in_smaller_batches(
-    run: Run, net: Network, fresh: MemoryNode, source: FakeNunDB
-) -> None:
-    source.keys |= {f"k-{number:04}": ("x" * 1_000, 0) for number in range(40)}
-    source.limit = 11_000
-    assert run(*HERE, *FROM, "--token", "tok").status == 0
-    assert len(net.bodies) > 10
-    assert len(fresh.post("use-db shop tok; get k-0039")) > 1_000
-    source.limit = 500
-    net.bodies.clear()
-    is_refused(run(*HERE, *FROM, "--token", "tok", "--force"), "responded with status 413")
 
 
 def test_keys_of_an_incomplete_batch_response_are_requested_one_by_one(
@@ -321,22 +308,19 @@ def test_keys_removed_during_the_copy_are_reported(
         1,
         RESTORED.format(451),
         "2 listed keys could not be read: removed meanwhile, or with a comma in their names, which"
-        " only a backup or a copy of the files keeps.\n",
+        " only --nundb-dir can import.\n",
     )
 
 
-def test_secrets_that_the_source_hides_are_reported(
-    run: Run, net: Network, fresh: MemoryNode
-) -> None:
-    node = MemoryNode()
+@pytest.mark.parametrize("login", [(), ("--source-user", "root", "--source-pwd", "pw")])
+def test_a_nuntwist_source_is_refused(run: Run, net: Network, login: tuple[str, ...]) -> None:
+    node = MemoryNode(user="root", password="pw")
     net.servers["s"] = behind(node)
-    node.admin("create-db shop tok newer", "use-db shop tok", "create-user ann x", "set k v")
-    words = ("--token", "tok", "--source-user", "nun", "--source-pwd", "nun-pwd")
-    done = run(*HERE, *FROM, *words)
-    assert done.status == 0
-    assert done.err == ("The server does not show these secrets, so set them again: $$user_ann.\n")
-    assert fresh.post("use-db shop tok; get k") == "empty;value v\n"
-    assert "shop : newer" in fresh.admin().ask("debug list-dbs")
+    node.admin("create-db shop tok")
+    refused = run(*HERE, *FROM, "--token", "tok", *login)
+    is_refused(refused, "http://s is a nuntwist node")
+    assert "nun-db export" in refused.err
+    assert net.bodies == [("s", "ping")]
 
 
 @pytest.mark.parametrize(
