@@ -45,11 +45,11 @@ def test_create_db_and_exec_print_the_responses_of_the_node(shared: Process) -> 
     assert (created.returncode, created.stderr) == (0, "")
     assert created.stdout == 'Response "valid auth\\n;create-db success\\n"\n'
     done = nun_db(*here, "exec", 'use-db first tok; set k v ä"; get k; nope')
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, done.stderr) == (1, f"{url(shared)} refused: unknown command: nope.\n")
     assert done.stdout == (
         'Response "valid auth\\n;empty;empty;value v ä\\"\\n;unknown command: nope"\n'
     )
-    again = nun_db(*here, "create-db", "-d", "first", "-t", "tok", "-s", "newer")
+    again = nun_db(*here, "create-db", "-d", "first", "-t", "tok")
     assert (again.returncode, again.stdout) == (
         0,
         'Response "valid auth\\n;database already exists"\n',
@@ -286,7 +286,7 @@ def test_start_runs_a_node_that_exits_with_status_0_on_sigterm(
     assert (tmp_path / "data").is_dir()
     assert {path.name for path in tmp_path.iterdir()} == {"data", "log"}
     with started(tmp_path, free_port, *CREDENTIALS):
-        done = nun_db(*CREDENTIALS, "-h", host, "--strict", "exec", "use-db d tok")
+        done = nun_db(*CREDENTIALS, "-h", host, "exec", "use-db d tok")
         assert done.returncode == 0, done
 
 

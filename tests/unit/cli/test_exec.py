@@ -50,7 +50,7 @@ def net(node: MemoryNode) -> Network:
 def test_exec_prints_the_response_in_the_classic_format(run: Run) -> None:
     done = run("exec", "use-db d t; set k ä€; get k; nope")
     response = r'Response "valid auth\n;empty;empty;value ä€\n;unknown command: nope"'
-    assert done == (0, f"{response}\n", "")
+    assert done == (1, f"{response}\n", f"{HOST} refused: unknown command: nope.\n")
 
 
 @pytest.mark.parametrize(
@@ -65,13 +65,45 @@ def test_exec_prints_the_response_in_the_classic_format(run: Run) -> None:
         ("empty;value v\n;pong\n;keys \n;create-db success\n", True, 0),
         ("value a;b\n;empty", True, 0),
         ("value a;b\n;Invalid token", True, 1),
+        ('conflicts [{"value":"a;b"}]\n;permissions r a;b\n', True, 0),
+        ("empty;resolve 7 d 1 k old new", True, 0),
     ],
 )
-def test_an_error_response_sets_the_exit_status_only_with_strict(
+def test_an_error_response_is_a_failure_unless_no_strict_is_given(
     run: Run, net: Network, response: str, strict: bool, status: int
 ) -> None:
     net.faults = lambda body: f"{VALID};{response}"
-    assert run(*["--strict"] * strict, "exec", "…").status == status
+    done = run(*([] if strict else ["--no-strict"]), "exec", "…")
+    assert (done.status, bool(done.err)) == (status, bool(status))
+
+
+def test_a_refusal_cannot_send_escape_sequences_to_the_terminal(run: Run) -> None:
+    assert run("--strict", "exec", "\x1b[2J").err == f"{HOST} refused: unknown command: [2J.\n"
+
+
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        ("-t t", None),
+        ("-t t -s none", None),
+        ("-t other", "and the token does not open it (Invalid token)"),
+        ("-t t -s newer", "with the strategy none"),
+    ],
+)
+def test_a_repeated_create_db_succeeds_if_the_database_is_as_wanted(
+    run: Run, words: str, cause: str | None
+) -> None:
+    create = ("create-db", "-d", "d", *words.split())
+    out = 'Response "valid auth\\n;database already exists"\n'
+    refused = (1, out, f"{HOST} refused: database already exists, {cause}.\n")
+    assert run(*create) == ((0, out, "") if cause is None else refused)
+    assert run("--no-strict", *create) == (0, out, "")
+
+
+def test_create_db_fails_at_any_other_refusal(run: Run, net: Network) -> None:
+    net.faults = lambda body: f"{VALID};no primary" if "create-db" in body else None
+    done = run("create-db", "-d", "d", "-t", "t")
+    assert (done.status, done.err) == (1, f"{HOST} refused: no primary.\n")
 
 
 def test_wrong_credentials_are_reported_and_the_response_is_printed(run: Run) -> None:
