@@ -17,6 +17,7 @@ from nuntwist.base.log_entry import VALUE, LogEntry
 from nuntwist.base.time_limit import QUERY_REMEDY
 from nuntwist.client.calls.arguments import check_fields
 from nuntwist.client.calls.options import comparable_options
+from nuntwist.client.values.sort_order import check_order
 from nuntwist.database.json_values import key_of, to_json
 from nuntwist.database.queries.query import Selection
 from nuntwist.database.ranges import END, NEXT, clip, common_prefix, range_of
@@ -99,6 +100,7 @@ class QueryContext(ReadContext):
         if not isinstance(page, PageRequest):
             raise UsageError("paginate() needs the function's parameter `page: PageRequest`")
         params = comparable_options(check_fields(PageOptions, options, "paginate()"))
+        check_order(type, params.get("order_by"))
         selection = self._select(pattern, params)
         cursors = PageCursors(self._database, selection.query)
         selection.ranges = clip(selection.ranges, *cursors.range_of(page))

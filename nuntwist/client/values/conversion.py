@@ -53,8 +53,8 @@ def check_renamed_fields(source: object, value: object) -> None:
     for given, record in _records(source, value):
         if type(given) is type(record) or not isinstance(record, Struct):
             continue
-        present = given if isinstance(given, Mapping) else _json_names(given.__class__).values()
-        names = _json_names(record.__class__)
+        present = given if isinstance(given, Mapping) else json_names(given.__class__).values()
+        names = json_names(record.__class__)
         for name, json_name in names.items():
             if json_name not in present and name in present and name not in names.values():
                 raise ValueError(f"{type(record).__name__} needs `{json_name}` instead of `{name}`")
@@ -72,7 +72,7 @@ def undo_second_post_init(source: object, value: object) -> None:
         if post_init is None or post_init is not post_init_of(type(original)):
             continue
         assign: Any = structs.force_setattr if isinstance(record, Struct) else object.__setattr__
-        for name in _json_names(record.__class__):
+        for name in json_names(record.__class__):
             before = getattr(original, name, None)
             after = getattr(record, name, None)
             if type(before) is type(after) and not _has_fields(before) and before != after:
@@ -112,7 +112,7 @@ def unknown_fields(
 
 def _readable_fields(record: Any) -> dict[str, Any]:
     """Map the names from which an object may have read its fields to the values of the fields."""
-    names = _json_names(record.__class__)
+    names = json_names(record.__class__)
     known = {json_name: getattr(record, name, None) for name, json_name in names.items()}
     if isinstance(record, Struct) and (tag_field := record.__struct_config__.tag_field):
         known[tag_field] = None
@@ -131,7 +131,7 @@ def _readable_fields(record: Any) -> dict[str, Any]:
 def _has_fields(value: Any) -> bool:
     if isinstance(value, list | tuple | set | frozenset):
         return any(map(_has_fields, value))
-    return isinstance(value, Mapping) or bool(_json_names(value.__class__))
+    return isinstance(value, Mapping) or bool(json_names(value.__class__))
 
 
 def _records(source: Any, value: Any) -> Iterator[tuple[Any, Any]]:
@@ -146,7 +146,7 @@ def _records(source: Any, value: Any) -> Iterator[tuple[Any, Any]]:
     elif isinstance(source, Mapping) and isinstance(value, dict):
         for key, item in value.items():
             yield from _records(source.get(key, source.get(str(key))), item)
-    elif names := _json_names(value.__class__):
+    elif names := json_names(value.__class__):
         yield source, value
         for name, json_name in names.items():
             if isinstance(source, Mapping):
@@ -161,7 +161,7 @@ def _pydantic_fields(kind: Any) -> Any:
 
 
 @lru_cache(256)
-def _json_names(kind: Any) -> dict[str, str]:
+def json_names(kind: Any) -> dict[str, str]:
     """Map the fields of a class to the names under which they are written."""
     if issubclass(kind, Struct):
         return dict(zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True))
