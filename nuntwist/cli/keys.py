@@ -36,7 +36,7 @@ from nuntwist.cli.python_client import (
     yes_option,
 )
 from nuntwist.cli.usage import refuse_unused
-from nuntwist.database.json_values import to_text
+from nuntwist.database.json_values import completed_pattern, to_text
 from nuntwist.errors import counted
 
 BATCH_KEYS: Final = 1_000
@@ -288,8 +288,8 @@ def list_keys(
 ) -> None:
     """List the keys that match PATTERN, such as 'cards/*', each with a tab and its value.
 
-    A VALUE, and with --order-by a BOUND, is parsed as JSON; if it is not valid JSON, it is taken as
-    a string.
+    Without the options of a query, PATTERN may also be one key. A VALUE, and with --order-by a
+    BOUND, is parsed as JSON; if it is not valid JSON, it is taken as a string.
     """
     if count:
         refuse_unused("with --count", "reverse", "limit", "after", "shallow")
@@ -305,18 +305,33 @@ def list_keys(
         if count:
             number = db.count(pattern, **query)
             say_json({"count": number} if as_json else number)
-        elif not _list(db, pattern, query, as_json):
-            _suggest_pattern(pattern)
+            return
+        if query or pattern.endswith("*"):
+            is_listed = _list(db, pattern, query, as_json) > 0
+        else:
+            is_listed = _list_key(db, pattern, as_json)
+    if not is_listed:
+        _suggest_pattern(pattern)
 
 
 def _suggest_pattern(pattern: str) -> None:
     """Print a hint if a pattern that matches no key is probably mistyped."""
-    if variable := _VARIABLE.search(pattern):
-        wider = shlex.quote(f"{pattern[: variable.start()]}*")
-        remark(printable(f"Nothing is listed; a pattern has no variables, as in {wider}."))
+    meant = shlex.quote(completed_pattern(pattern))
+    if _VARIABLE.search(pattern):
+        remark(printable(f"Nothing is listed; a pattern has no variables, as in {meant}."))
     elif not pattern.endswith("*"):
-        wider = shlex.quote(f"{pattern}*")
-        remark(printable(f"Nothing is listed; a pattern ends in *, as in {wider}."))
+        remark(printable(f"Nothing is listed; a pattern ends in *, as in {meant}."))
+
+
+def _list_key(db: client.Database, key: str, as_json: bool) -> bool:
+    """Print one key as a line of a listing; return whether it exists."""
+    found = db.get_versioned(key, type=Raw)
+    if found is not None:
+        _say_entry(key, found.value, as_json)
+    elif key.endswith("/") or "*" in key:
+        meant = shlex.quote(completed_pattern(key))
+        raise CliError(printable(f"There is no key {key}; a pattern ends in *, as in {meant}."))
+    return found is not None
 
 
 def _list(db: client.Database, pattern: str, query: dict[str, Any], as_json: bool) -> int:

@@ -1,8 +1,8 @@
 """Reports functions and clients whose pattern or prefix misses the keys of a template.
 
-``query("posts")``, ``query("posts/{id}")`` and ``add("posts", value)`` are valid, but miss the keys
-of a template ``posts/{id}``; see :mod:`nuntwist.client.mistakes`. A report shows the variables of
-the template in place of the caller's segments, so it contains no secret and is made once for all
+``watch("posts")``, ``query("rooms/{room}/*")`` and ``add("rooms/{room}/", value)`` are valid, but
+miss the keys of their templates; see :mod:`nuntwist.client.mistakes`. A report shows the variables
+of the template in place of the caller's segments, so it contains no secret and is made once for all
 their values.
 """
 
@@ -25,7 +25,7 @@ _VARIABLE: Final = re.compile(rb"\$?\{[A-Za-z_]\w*\}")
 
 
 def check_pattern(database: StoredDatabase, pattern: bytes) -> None:
-    """Report a pattern that contains a variable of a template, or lacks the final ``/*``."""
+    """Report a pattern that contains a variable of a template, or a watch that lacks ``/*``."""
     rules = rules_of(database)
     if rules is None or rules.of_key(pattern) is not None or _has_match(database, pattern):
         return

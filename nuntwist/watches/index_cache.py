@@ -208,8 +208,6 @@ class IndexCache(NodePart):
             policy.check_query(query)
             if not query.paths:
                 shown = matched_by(query.pattern)
-            if not query.pattern.endswith(b"*"):
-                return Selection(query, database.key_index, shown)
             ranges = _visitors_ranges(policy.rules, query.pattern)
             identity = _Identity(database.key_index, ranges, policy.rules, query.paths)
         else:

@@ -17,7 +17,7 @@ import { Uploads } from "./uploads.js";
 import { Users } from "./users.js";
 import { checked, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
 import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, refusePattern, WRITE } from "./values.js";
-import { REPORT_WRITE, TRACK_WRITE } from "./values.js";
+import { REPORT_WRITE, requireFinalStar, TRACK_WRITE } from "./values.js";
 import { Watches } from "./watches.js";
 import { checkOperation } from "./write_kinds.js";
 
@@ -346,6 +346,7 @@ export class Database {
    * @returns {Promise<{entries: Map<string, T>, prefixes: Map<string, number>, next?: string}>} */
   async query(pattern, options) {
     const params = checked({ pattern }, options, `signal ${QUERY_OPTIONS}`);
+    requireFinalStar(pattern);
     params.after ??= undefined;
     const { signal, limit } = params;
     const request = copyOf({ ...params, signal: undefined });
@@ -370,6 +371,7 @@ export class Database {
    * @returns {Promise<number>} */
   async count(pattern, options) {
     const params = checked({ pattern, count: true }, options, `signal ${COUNT_OPTIONS}`);
+    requireFinalStar(pattern);
     return (await this.#read(params)).count;
   }
 
@@ -410,6 +412,7 @@ export class Database {
    * @returns {Promise<{removed: number, more: boolean}>} */
   async removeMatching(pattern, options) {
     const params = checked({ pattern }, options);
+    requireFinalStar(pattern);
     let total = 0;
     for (;;) {
       const session = this.#session;

@@ -127,6 +127,30 @@ export const encodeWhere = (where) => {
   return Object.fromEntries(fields);
 };
 
+/** Refuse a prefix of `add` that is a pattern, because its `*` would be a part of the key, or that
+ * lacks a separator, because the id would become a part of its last word.
+ * @param {string} prefix */
+const checkPrefix = (prefix) => {
+  if (prefix.endsWith("*")) throw invalid("prefix", "is a pattern: omit its *");
+  if (/[\p{L}\p{M}\p{N}]$/u.test(prefix)) {
+    throw invalid("prefix", `must end in a separator: write "${prefix}/"`);
+  }
+};
+
+/** Matches the start of a wildcard or a variable, as in `{id}`, `${id}`, `/:id` or `/$id`. */
+const PLACEHOLDER = /(?:\*|\$?\{|(\/)[:$<[])[^]*/;
+
+/** Refuse the pattern of a query or a removal if it lacks the final `*`. The node does the same,
+ * with the same advice, but the client may be offline.
+ * @param {string} pattern */
+export const requireFinalStar = (pattern) => {
+  if (pattern.endsWith("*")) return;
+  const prefix = pattern.replace(PLACEHOLDER, "$1");
+  const lacksSeparator = prefix === pattern && !/[/:._-]$/.test(prefix);
+  const meant = prefix ? `${prefix}${lacksSeparator ? "/" : ""}*` : "posts/*";
+  throw invalid("pattern", `must end in *, as in "${meant}"; for one key, use get or remove`);
+};
+
 /** Join the arguments and the options of a call. It throws `invalid` for an option that the call
  * does not have, for a missing argument, and for a wrong type.
  * @param {object} required the arguments, by name @param {any} [options]
@@ -149,7 +173,7 @@ export const checked = (required, options, allowed = "signal") => {
     if (value == null && !isRequired) continue;
     if (value === undefined) throw invalid(name, "is undefined");
     if (type && typeof value !== type) throw invalid(name, `must be of type ${type}`);
-    if (name === "prefix" && value.endsWith("*")) throw invalid(name, "is a pattern: omit its *");
+    if (name === "prefix") checkPrefix(value);
     if (name === "where") all.where = encodeWhere(value);
     if (name === "args" && !isObject(value)) throw invalid(name, "must be an object");
   }

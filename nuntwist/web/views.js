@@ -111,7 +111,6 @@ export class QueryView {
 
   /** @param {Set<string>} marked the keys whose values may have changed */
   update(marked) {
-    const { pattern } = this.#query;
     const window = /** @type {Window} */ (this.#state.windowOf(this.#name));
     const keys = this.#keysOf(window);
     const before = this.#rows;
@@ -131,7 +130,7 @@ export class QueryView {
       this.#rows.set(key, value);
       (count ? prefixes : values).set(key, value);
     }
-    const result = window.count ?? (pattern.endsWith("*") ? values : values.get(pattern));
+    const result = window.count ?? values;
     return { result, changed, prefixes, isReordered };
   }
 

@@ -11,7 +11,15 @@
 import { invalid, isAboutRights, NuntwistError, safely } from "./errors.js";
 import { MultiMap } from "./maps.js";
 import { MAX_IN_WINDOW } from "./state.js";
-import { cloneOf, compare, copyOf, encode, encodeWhere, isSameJson } from "./values.js";
+import {
+  cloneOf,
+  compare,
+  copyOf,
+  encode,
+  encodeWhere,
+  isSameJson,
+  requireFinalStar,
+} from "./values.js";
 import { KeyView, PatternView, QueryView } from "./views.js";
 
 /** @import { OnCallError, OnError, OnResult, Query } from "./nuntwist.js" */
@@ -69,6 +77,7 @@ const queryOf = (pattern, { last, where = {}, ...rest }) => {
     ([name, value]) => /^(from|to|equal)$/.test(name) || !isDefault(name, value),
   );
   if (!fields.length) return undefined;
+  requireFinalStar(pattern);
   const limit = given.limit ?? undefined;
   return copyOf({ pattern, limit, ...Object.fromEntries(fields.sort()) });
 };

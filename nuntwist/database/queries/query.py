@@ -35,7 +35,7 @@ class IndexQuery(Struct, frozen=True):
 
     :ivar name: the id of a live query, which also names the subscription to it. It contains a
         space, so it cannot collide with a key.
-    :ivar pattern: a key, or a prefix and ``*``.
+    :ivar pattern: a prefix and ``*``.
     :ivar field: the path of the field to order by; empty for the whole value, and None to order by
         key.
     :ivar low: the inclusive lower bound in the sorted index; ``high`` is the exclusive upper bound.

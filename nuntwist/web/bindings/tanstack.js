@@ -2,7 +2,7 @@
 
 import { keepWatching } from "./watching.js";
 import { failure, invalid } from "../errors.js";
-import { checked, COUNT_OPTIONS, rounded, TRACK_WRITE } from "../values.js";
+import { checked, COUNT_OPTIONS, requireFinalStar, rounded, TRACK_WRITE } from "../values.js";
 
 /** @import { Database, Operation } from "../types/nuntwist.js" */
 /** @typedef {Record<string, any>} Row */
@@ -249,9 +249,7 @@ function syncOf(prefix, { db, pattern, query }, running) {
  */
 export function nuntwistCollectionOptions(settings) {
   const { pattern, query } = checked({ pattern: settings?.pattern }, settings, "db pattern query");
-  if (!pattern.endsWith("*")) {
-    throw new TypeError(`the pattern of a collection must end with "*": ${pattern}`);
-  }
+  requireFinalStar(pattern);
   if (!("db" in settings)) throw invalid("db", "is missing");
   checked({}, query, `${COUNT_OPTIONS} limit last`);
   const prefix = pattern.slice(0, -1);

@@ -254,14 +254,14 @@ export declare class Database {
     /** Remove a key.
      * @param {string} key @param {Pick<Options, "if_version" | "if_exists" | "signal">} [options] */
     remove(key: string, options?: Pick<Options, "if_version" | "if_exists" | "signal">): Promise<void>;
-    /** Remove all keys of a pattern, in transactions of 1,000 keys. `removed` is null for a user who
-     * may not list them. `more` is always false, so a loop that tests it ends.
+    /** Remove all keys of a pattern, in transactions of 1,000 keys. `more` is always false, so a
+     * loop that tests it ends.
      * @param {string} pattern @param {{signal?: AbortSignal}} [options]
-     * @returns {Promise<{removed: number | null, more: boolean}>} */
+     * @returns {Promise<{removed: number, more: boolean}>} */
     removeMatching(pattern: string, options?: {
         signal?: AbortSignal;
     }): Promise<{
-        removed: number | null;
+        removed: number;
         more: boolean;
     }>;
     /** Apply several operations atomically; returns the sums of the increments.

@@ -33,6 +33,10 @@ export declare const QUERY_OPTIONS = "where order_by reverse after from to equal
  * so widen the query.
  * @param {any} where */
 export declare const encodeWhere: (where: any) => any;
+/** Refuse the pattern of a query or a removal if it lacks the final `*`. The node does the same,
+ * with the same advice, but the client may be offline.
+ * @param {string} pattern */
+export declare const requireFinalStar: (pattern: string) => void;
 /** Join the arguments and the options of a call. It throws `invalid` for an option that the call
  * does not have, for a missing argument, and for a wrong type.
  * @param {object} required the arguments, by name @param {any} [options]

@@ -63,7 +63,7 @@ export declare class QueryView implements View {
     isAffectedBy(key: string, value: any): boolean;
     /** @param {Set<string>} marked the keys whose values may have changed */
     update(marked: Set<string>): {
-        result: any;
+        result: number | Map<any, any>;
         changed: Set<string>;
         prefixes: Map<any, any>;
         isReordered: boolean;

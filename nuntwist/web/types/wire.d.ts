@@ -65,7 +65,7 @@ export interface WriteResult {
     version: string;
     value: any;
     values: number[];
-    removed: number | null;
+    removed: number;
     more: boolean;
 }
 export interface QueryParams {

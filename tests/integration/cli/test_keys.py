@@ -180,7 +180,7 @@ def test_rm_takes_a_name_with_an_inner_star_only_as_an_existing_key(run: Run, db
 @pytest.mark.parametrize(
     ("given", "suggested"),
     [
-        ("posts", "posts*"),
+        ("posts", "posts/*"),
         ("posts/{id}", "posts/*"),
         ("posts/{id}*", "posts/*"),
         ("rooms/${room}/posts/*", "rooms/*"),
@@ -266,7 +266,24 @@ def test_create_db_on_a_terminal_prints_a_working_command_to_connect(
     created = run("create-db", "-d", "plain", "-t", "t")
     assert created.out.startswith("Created the database plain. To connect:\n")
     assert run(*created.out.splitlines()[1].partition("nun-db")[2].split()) == (0, "", "")
-    is_refused(run("create-db", "-d", "plain", "-t", "t"), "already exists")
+    assert run("create-db", "-d", "plain", "-t", "t").out.startswith("The database plain exists.")
+    is_refused(run("create-db", "-d", "plain", "-t", "other"), "already exists")
+
+
+def test_create_db_with_rules_can_be_repeated_with_the_same_rules(run: Run) -> None:
+    create = ("create-db", "-d", "ruled", "-t", "t", "--rules", "-")
+    assert run(*create, piped=QA).status == 0
+    assert run(*create, piped=QA) == (0, 'Response "valid auth\\n;database already exists"\n', "")
+    is_refused(run(*create, piped="# other"), "without these rules")
+    assert run("rules", "get", "-d", "ruled").out == QA
+
+
+def test_ls_takes_one_key_unless_it_has_the_options_of_a_query(run: Run) -> None:
+    run("set", "-d", "d", "posts/1", '"a"')
+    assert run("ls", "-d", "d", "posts/1") == (0, 'posts/1\t"a"\n', "")
+    assert lines(run("ls", "-d", "d", "--json", "posts/1")) == [{"key": "posts/1", "value": "a"}]
+    for words in (("posts", "--count"), ("posts", "--limit", "5"), ("posts/",)):
+        is_refused(run("ls", "-d", "d", *words), "posts/*")
 
 
 def test_shell_completion_offers_subcommands_and_options(

@@ -568,7 +568,7 @@ test("a client sees its offline writes, and their confirmation changes nothing",
   page.onpending = (count) => counts.push(count);
   const writes = [
     page.set("own/a", null), page.merge("own/b", { y: 2 }), page.increment("own/c", 2), page.remove("own/d"),
-    page.add("own/e", "new"), page.transaction([{ op: "increment", key: "own/c" }, { op: "check", key: "own/b", if_exists: true }]),
+    page.add("own/e-", "new"), page.transaction([{ op: "increment", key: "own/c" }, { op: "check", key: "own/b", if_exists: true }]),
   ];
   assert.equal(page.pending, 6);
   await turn();

@@ -205,7 +205,7 @@ test("values that JSON cannot represent are refused", async () => {
   for (const balance of values) {
     const value = { balance };
     const writes = [
-      db.merge(key, value), db.set(key, [value]), db.add(key, value), db.update(key, () => value),
+      db.merge(key, value), db.set(key, [value]), db.add(`${key}/`, value), db.update(key, () => value),
       db.transaction([{ key, value }]), (async () => db.publish(key, value))(),
     ];
     equal(await Promise.all(writes.map(outcome)), writes.map(() => "invalid"));

@@ -189,7 +189,7 @@ test("a refused watch is an error, and leaves no rows until the permission is re
 });
 
 test("a collection needs a pattern, and without a database it stays loading", () => {
-  assert.throws(() => nuntwistCollectionOptions({ db: null, pattern: "cards" }), /must end with/);
+  assert.throws(() => nuntwistCollectionOptions({ db: null, pattern: "cards" }), /must end in \*, as in "cards\/\*"/);
   const options = nuntwistCollectionOptions({ db: null, pattern: "cards/*" });
   assert.equal(createCollection({ ...options, startSync: true, gcTime: 0 }).status, "loading");
 });

@@ -84,6 +84,8 @@ CASES = {
     "get of a prefix": Case(USERS, "get", "k/user:*", result=INVALID),
     "remove of a prefix": Case(USERS, "remove", "k/user:*", result=INVALID, lacking=CLI),
     "remove of a key with a star": Case({"k/a:*:b": 1}, "remove", "k/a:*:b", after={}),
+    "add without a separator": Case({}, "add", "k", 1, result=INVALID, lacking=("rest", *CLI)),
+    "count without a star": Case(ROOMS, "count", "rooms", result=INVALID),
     "add to a pattern": Case({}, "add", "k/*", 1, result=INVALID, lacking=("rest", *CLI)),
     "no expiry": Case(CARD, "expires_at", "k/1"),
     "query long values": Case(LONG, "query", "k/*", None, {"limit": 400}, list(LONG)[:400]),

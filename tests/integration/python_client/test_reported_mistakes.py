@@ -27,13 +27,13 @@ class Note:
 @app.job
 def later(db) -> None:
     db.set("job", db.get("job", type=Note))
-    db.add("docs", 1)
+    db.add("docs/{id}", 1)
 
 @app.transaction
 def rewrite(context, note: Note) -> None:
     for key in ("function", "docs/kept"):
         context.set(key, context.get(key, type=Note))
-    context.query("docs")
+    context.query("docs/{id}*")
     context.schedule(later)
 """
 

@@ -61,45 +61,33 @@ def reports_of(kind: str, body: Callable[[Any], object]) -> list[str]:
     return reports
 
 
-@pytest.mark.parametrize("kind", ["query", *WRITING_KINDS])
-@pytest.mark.parametrize("method", ["query", "count"])
-def test_a_read_without_a_star_is_reported_once(kind: str, method: str) -> None:
-    (report,) = reports_of(kind, lambda db: getattr(db, method)("posts"))
-    assert report.endswith('no key of "posts/{id}": write "posts/*"')
-
-
-def test_paging_without_a_star_is_reported() -> None:
+def test_paging_with_a_variable_is_reported() -> None:
     page = PageRequest(size=5)
-    (report,) = reports_of("query", lambda context: context.paginate("posts", page, max))
+    (report,) = reports_of("query", lambda context: context.paginate("posts/{id}*", page, max))
     assert report.endswith('write "posts/*"')
 
 
 @pytest.mark.parametrize("kind", WRITING_KINDS)
 def test_a_removal_is_reported_without_the_values_of_variables(kind: str) -> None:
-    (report,) = reports_of(kind, lambda db: db.remove_matching("messages/secret"))
+    (report,) = reports_of(kind, lambda db: db.remove_matching("messages/secret/{id}*"))
     assert report.endswith('write "messages/{room}/*"')
     assert "secret" not in report
 
 
 @pytest.mark.parametrize("kind", WRITING_KINDS)
-@pytest.mark.parametrize(
-    ("prefix", "remedy"),
-    [("posts", "posts/"), ("messages/a", "messages/{room}/"), ("messages/", "messages/{room}/")],
-)
-def test_an_incomplete_prefix_is_reported_once(kind: str, prefix: str, remedy: str) -> None:
-    (report,) = reports_of(kind, lambda db: db.add(prefix, 1))
-    assert f'write the prefix as "{remedy}"' in report
+def test_an_incomplete_prefix_is_reported_once(kind: str) -> None:
+    (report,) = reports_of(kind, lambda db: db.add("messages/", 1))
+    assert 'write the prefix as "messages/{room}/"' in report
 
 
 @pytest.mark.parametrize("kind", ["query", *WRITING_KINDS])
 @pytest.mark.parametrize(
     ("pattern", "template", "remedy"),
     [
-        ("posts/{id}", "posts/{id}", "posts/*"),
-        ("posts/${id}", "posts/{id}", "posts/*"),
+        ("posts/${id}*", "posts/{id}", "posts/*"),
         ("posts/{secret}*", "posts/{id}", "posts/*"),
         ("messages/{room}/*", "messages/{room}/{id}", "messages/*"),
-        ("messages/secret/{id}", "messages/{room}/{id}", "messages/{room}/*"),
+        ("messages/secret/{id}*", "messages/{room}/{id}", "messages/{room}/*"),
     ],
 )
 def test_a_variable_in_a_pattern_is_reported_once(
@@ -132,18 +120,24 @@ def reports_of_client(site: Site, is_visitor: bool, method: str, **params: Any) 
 
 @pytest.mark.parametrize("is_visitor", [False, True])
 @pytest.mark.parametrize("pattern", ["posts", "posts/{id}"])
-def test_the_pattern_of_a_client_is_reported_once(is_visitor: bool, pattern: str) -> None:
+def test_the_plain_watch_of_a_client_is_reported_once(is_visitor: bool, pattern: str) -> None:
+    (report,) = reports_of_client(Site(RULES), is_visitor, "watch", patterns=["posts/*", pattern])
+    assert report.endswith('write "posts/*"')
+
+
+@pytest.mark.parametrize("is_visitor", [False, True])
+def test_a_variable_in_the_query_of_a_client_is_reported_once(is_visitor: bool) -> None:
     site = Site(RULES)
+    pattern = "messages/{room}/*"
     requests: list[tuple[str, dict[str, Any]]] = [
         ("get", {"pattern": pattern}),
         ("get", {"pattern": pattern, "count": True}),
-        ("watch", {"patterns": ["posts/*", pattern]}),
         ("watch", {"query": {"pattern": pattern, "limit": 5}}),
         ("remove", {"pattern": pattern}),
     ]
     for method, params in requests:
         (report,) = reports_of_client(site, is_visitor, method, **params)
-        assert report.endswith('write "posts/*"')
+        assert report.endswith('write "messages/*"')
 
 
 @pytest.mark.parametrize("is_visitor", [False, True])
@@ -169,7 +163,7 @@ def test_a_watch_of_a_key_or_of_stored_keys_is_not_reported() -> None:
 @pytest.mark.parametrize("kind", WRITING_KINDS)
 def test_deliberate_calls_are_not_reported(kind: str) -> None:
     def body(db: Any) -> None:
-        for pattern in ("*", "posts/*", "posts*", "posts/1", "post", "messages/a*", "private"):
+        for pattern in ("*", "posts/*", "posts*", "posts/1*", "messages/a*", "private/*"):
             db.query(pattern)
         for prefix in ("", "posts/", "posts/draft-", "messages/a/", "private/", "log-"):
             db.add(prefix, 1)
@@ -181,11 +175,11 @@ def test_deliberate_calls_are_not_reported(kind: str) -> None:
 
 def test_production_reports_nothing(caplog: pytest.LogCaptureFixture) -> None:
     mistakes.mark_drop()
-    site = site_with(lambda context: (context.query("posts"), context.add("posts", 1)))
+    site = site_with(lambda context: (context.query("posts/{id}*"), context.add("messages/", 1)))
     assert site.admin.call("call", name="transaction") == {"value": None}
-    site.back_end.call("get", pattern="posts")
+    site.back_end.call("get", pattern="posts/{id}*")
     site.back_end.call("watch", patterns=["posts"])
-    site.back_end.call("remove", pattern="posts")
+    site.back_end.call("remove", pattern="posts/{id}*")
     site.back_end.call("set", key=added_key(site, "posts"), value=1)
     assert caplog.messages == []
 

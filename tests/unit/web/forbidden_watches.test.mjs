@@ -178,7 +178,7 @@ test("after a reconnect, its data is cleared, and nothing else waits for it", as
   let votes;
   watch();
   await node.load({ "messages/1": "hello" });
-  db.watch("votes", { limit: 1 }, (value) => (votes = value));
+  db.watch("votes*", { limit: 1 }, (values) => (votes = values.get("votes")));
   await node.load({ votes: 1 });
   await node.reconnect(t);
   db.set("members/ann", true).catch(ignore);

@@ -29,7 +29,7 @@ async function watchBank(node) {
   const shown = {};
   node.db.watch("ann", (value) => (shown.ann = value));
   await node.load({ ann: 10 });
-  node.db.watch("ben", { limit: 1 }, (value) => (shown.ben = value));
+  node.db.watch("ben*", { limit: 1 }, (values) => (shown.ben = values.get("ben")));
   await node.load({ ben: 0 });
   node.db.watch("like", (value) => (shown.like = value));
   await node.load({ like: 0 });

@@ -61,6 +61,9 @@ def framed(node: MemoryNode, who: str = "ana secret") -> FrameConnection:
     ("listed", "shown"),
     [
         ("r *", "$connections,apple,apply,b-c,bean"),
+        ("r app*|rw =bean|w *", "apple,apply,bean"),
+        ("wix *", ""),
+        ("r *|l app*", "apple,apply"),
         ("l app*", "apple,apply"),
         ("rl bean|l *y", "apply,bean"),
         ("l -", ""),
@@ -84,6 +87,26 @@ def test_the_permission_l_limits_the_keys_that_are_listed(
     assert node.admin("use-db d t").ask("keys $$*") != "keys \nok \n"
     # The pattern in the command also filters the keys.
     assert using(node).ask("keys zzz") == "keys \nok \n"
+
+
+def test_a_user_without_permissions_lists_nothing(node: MemoryNode) -> None:
+    assert using(node).ask("keys") == using(node).ask("ls app") == "keys \nok \n"
+
+
+@pytest.mark.parametrize(
+    ("listed", "removed"),
+    [("rx app*", 2), ("xl *", 2), ("x *", None), ("rx *|l -", None), ("x *|r apple*", None)],
+)
+def test_removing_a_pattern_needs_the_right_to_list_all_of_it(
+    node: MemoryNode, listed: str, removed: int | None
+) -> None:
+    change(node, f"set-permissions ana {listed}")
+    response = node.page("d", "secret", user="ana").call("remove", pattern="app*")
+    assert response.get("removed") == removed
+    if removed is None:
+        assert response["data"]["kind"] == "forbidden"
+        assert "the right to list" in response["message"]
+        assert change(node, "keys app*") == "keys ,apple,apply\nok \n"
 
 
 @given(
@@ -197,7 +220,7 @@ def test_a_dropped_user_is_disconnected_and_loses_its_watches(node: MemoryNode) 
     assert change(node, "set bean 2") == "ok \n"
     assert "changed" not in ana.received()
     assert everybody.ask("get bean") == "value 2\nok \n"
-    assert bob.ask("keys bean") == "keys ,bean\nok \n"
+    assert bob.ask("keys bean") == "keys \nok \n"
     # A new user with the same name inherits no permissions.
     assert change(node, "create-user ana other") == "ok \n"
     assert using(node, "ana other").ask("get bean") == DENIED
@@ -259,7 +282,7 @@ def test_set_token_keeps_or_closes_existing_sessions_as_requested(
         assert gone.transport.disconnecting or gone.transport.disconnected
     assert node.node.counters.signed_out == 2
     assert using(node, who + "third").ask("get bean") == "value 1\nok \n"
-    assert other.ask("keys bean") == "keys ,bean\nok \n"
+    assert other.ask("keys bean") == "keys \nok \n"
 
 
 def using_admin(node: MemoryNode, who: str, command: str) -> str:
