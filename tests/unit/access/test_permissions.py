@@ -130,9 +130,9 @@ def test_a_letter_allows_its_commands_and_no_others(node: MemoryNode, letter: st
                 assert response == DENIED
 
 
-def test_a_user_may_only_list_until_permissions_are_set(node: MemoryNode) -> None:
+def test_a_user_may_do_nothing_until_permissions_are_set(node: MemoryNode) -> None:
     ana = as_user(node)
-    assert ana.ask("keys") == "keys ,$connections,a,n\nok \n"
+    assert ana.ask("keys") == "keys \nok \n"
     for commands in COMMANDS.values():
         for command in commands:
             assert ana.ask(command) == DENIED

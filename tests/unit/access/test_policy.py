@@ -42,19 +42,19 @@ def refusal(one: Policy, action: Action, key: bytes) -> Error | None:
         (Principal(), {}, b"rwixlas"),
         (Principal(), {b"ann": b"r *"}, b"rwixlas"),
         (Principal(), {b"all": b"r *"}, b"rl"),
-        (ANN, {}, b"l"),
-        (ANN, {b"all": b"rw *", b"bob": b"rw *"}, b"l"),
-        (ANN, {b"all": b"r *", b"ann": b"w *"}, b"wl"),
-        (ANN, {b"ann": b"rwz *"}, b"l"),
-        (Principal(b"ann", rights=b"i *"), {b"ann": b"rw *"}, b"il"),
-        (Principal(b"ann", rights=b""), {b"ann": b"rw *"}, b"l"),
+        (ANN, {}, b""),
+        (ANN, {b"all": b"rw *", b"bob": b"rw *"}, b""),
+        (ANN, {b"all": b"r *", b"ann": b"w *"}, b"w"),
+        (ANN, {b"ann": b"rwz *"}, b""),
+        (Principal(b"ann", rights=b"i *"), {b"ann": b"rw *"}, b"i"),
+        (Principal(b"ann", rights=b""), {b"ann": b"rw *"}, b""),
         (Principal(b"ann", admin=True), {b"ann": b"r other"}, b"rwixlas"),
     ],
 )
 def test_the_policy_uses_the_permission_list_that_applies_to_the_principal(
     principal: Principal, lists: dict[bytes, bytes], allowed: bytes
 ) -> None:
-    """A list without the letter ``l`` allows listing the names of all keys."""
+    """A list without the letter ``l`` allows listing the keys that it allows to be read."""
     assert letters(policy_of(principal, lists), b"k") == allowed
 
 

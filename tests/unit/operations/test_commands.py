@@ -218,13 +218,13 @@ def test_a_pattern_watch_reports_only_readable_keys(node: MemoryNode) -> None:
 # -- users ---------------------------------------------------------------------------------------
 
 
-def test_a_user_may_list_and_nothing_else_until_permitted(node: MemoryNode) -> None:
+def test_a_user_may_do_nothing_until_permitted(node: MemoryNode) -> None:
     admin = node.admin("use-db d t", "create-user ana secret", "set open 1")
     ana = node.tcp()
     assert ana.ask("use-db d ana wrong") == "error Invalid token \n"
     assert ana.ask("use-db d bob secret") == "error Invalid token \n"
     assert ana.ask("use-db d ana secret") == "ok \n"
-    assert ana.ask("keys") == "keys ,$connections,open\nok \n"
+    assert ana.ask("keys") == "keys \nok \n"
     for command in ("get open", "set open 2", "increment open", "remove open", "watch open"):
         assert ana.ask(command) == DENIED
     assert admin.ask("set-permissions ana r open|wi n*,*z") == "ok \n"

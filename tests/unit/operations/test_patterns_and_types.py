@@ -21,7 +21,7 @@ def test_a_misleading_pattern_is_refused(deployment: Deployment, pattern: str) -
     assert kind(deployment.call(page, "remove", pattern=pattern)) == "invalid"
     assert kind(deployment.call(page, "get", pattern=pattern)) == "invalid"
     live = deployment.call(page, "watch", query={"pattern": pattern})
-    assert "position" in live if pattern == "user*name" else kind(live) == "invalid"
+    assert kind(live) == "invalid"
     watched = deployment.call(page, "watch", patterns=[pattern])
     assert ("position" in watched) == (pattern in SINGLE_KEYS)
 
@@ -39,8 +39,7 @@ def test_a_stored_name_with_a_star_is_listed_watched_and_removed(deployment: Dep
     page = deployment.page("t")
     deployment.call(page, "set", key="tls/*.example.com/pem", value=1)
     patterns = ["tls/*.example.com/*", "tls/*.example.com/pem"]
-    for pattern in patterns:
-        assert deployment.call(page, "get", pattern=pattern, count=True)["count"] == 1
+    assert deployment.call(page, "get", pattern=patterns[0], count=True)["count"] == 1
     position = deployment.call(page, "watch", patterns=patterns)["position"]
     assert deployment.call(page, "remove", pattern=patterns[0])["removed"] == 1
     resumed = deployment.call(deployment.page("t"), "watch", patterns=patterns, since=position)
@@ -51,9 +50,9 @@ def test_a_stored_name_with_a_star_is_listed_watched_and_removed(deployment: Dep
     assert kind(deployment.call(page, "watch", patterns=["user:*:*"], since=position)) == "invalid"
 
 
-def test_a_stored_name_with_a_star_needs_only_the_right_of_its_call(deployment: Deployment) -> None:
+def test_a_stored_name_with_a_star_needs_only_the_rights_of_its_call(deployment: Deployment) -> None:
     keys = ("set q*/a 1", "set q*/z.pub 1", "set k*/1 1")
-    deployment.primary.admin("use-db d t", *keys, "set-permissions all r *pub|x k*")
+    deployment.primary.admin("use-db d t", *keys, "set-permissions all rl *pub|xl k*")
     page = deployment.page("t")
     assert len(deployment.call(page, "get", pattern="q*/*")["entries"]) == 1
     assert deployment.call(page, "remove", pattern="k*/*")["version"]

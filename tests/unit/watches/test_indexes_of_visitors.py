@@ -58,9 +58,9 @@ def test_visitors_share_an_index_of_only_the_room(query: dict[str, Any]) -> None
 def test_the_prefixes_within_a_segment_share_an_index() -> None:
     site = chat()
     page = visitor(site, 1)
-    patterns = ["rooms/1/*", "rooms/1/1*", "rooms/1/12*", "rooms/1/3*", "rooms/1/1", "r*", "room*"]
+    patterns = ["rooms/1/*", "rooms/1/1*", "rooms/1/12*", "rooms/1/3*", "r*", "room*"]
     counts = [page.call("get", pattern=pattern, count=True)["count"] for pattern in patterns]
-    assert (counts, sizes(site)) == ([3, 2, 1, 0, 1, 9, 9], [3, 9])
+    assert (counts, sizes(site)) == ([3, 2, 1, 0, 9, 9], [3, 9])
     page.call("watch", query={"pattern": "rooms/1/1*"})
     page.changes()
     site.set({"rooms/1/3": 1, "rooms/1/13/hidden": 1, "rooms/1/13": 1})

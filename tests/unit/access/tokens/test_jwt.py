@@ -79,7 +79,7 @@ def test_a_token_grants_exactly_the_permissions_in_its_claim(node: MemoryNode) -
     assert "permission denied" in client.ask("get b")
     assert "permission denied" in client.ask("watch b")
     assert client.ask("watch a1") == OK
-    assert client.ask("keys") == "keys ,$connections,a1,b\nok \n"
+    assert client.ask("keys") == "keys ,a1\nok \n"
     assert client.ask("get $$signing_keys").startswith("error To read security keys")
 
 
