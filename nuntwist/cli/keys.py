@@ -293,11 +293,7 @@ def list_keys(
     """
     if count:
         refuse_unused("with --count", "reverse", "limit", "after", "shallow")
-    query = {
-        option: value
-        for option, value in options.items()
-        if value is not None and value is not False
-    }
+    query = {option: value for option, value in options.items() if value not in (None, False, {})}
     if "order_by" in query:
         for bound in query.keys() & {"from_", "to", "equal"}:
             query[bound] = _json_or_string(query[bound])

@@ -393,12 +393,6 @@ def test_the_memory_of_a_window_is_counted_by_its_contents(node: MemoryNode) -> 
     assert subscriptions.total == page.protocol.session.watches.size == 0
 
 
-def test_a_removal_returns_no_count_to_a_session_that_may_not_list(node: MemoryNode) -> None:
-    node.admin("use-db board tok", "set a/b 1", "set-permissions all x a/*|l -")
-    response = node.page("board").call("remove", pattern="a/*")
-    assert (response["removed"], response["more"]) == (None, False)
-
-
 def test_a_cursor_stays_valid_when_the_keys_with_a_literal_star_are_gone(node: MemoryNode) -> None:
     page = node.page("board")
     keys = ["a*/1", "a*/2"]

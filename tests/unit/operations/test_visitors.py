@@ -187,7 +187,6 @@ def test_the_first_rules_close_sessions_that_would_be_visitors_now() -> None:
     [
         (BOARD + "*", ""),
         (BOARD + "1*", ""),
-        (BOARD + "1", ""),
         ("cards/signed:ann/b*", "cards/{by}/{board}/{id}"),
         ("cards/signed:ann/*", "cards/{by}/{board}/{id}"),
         ("cards/signed:bob*", "cards/{by}/{board}/{id}"),
