@@ -50,7 +50,7 @@ def test_a_stored_name_with_a_star_is_listed_watched_and_removed(deployment: Dep
     assert kind(deployment.call(page, "watch", patterns=["user:*:*"], since=position)) == "invalid"
 
 
-def test_a_stored_name_with_a_star_needs_only_the_rights_of_its_call(
+def test_a_stored_name_with_a_star_needs_no_right_to_read(
     deployment: Deployment,
 ) -> None:
     keys = ("set q*/a 1", "set q*/z.pub 1", "set k*/1 1")

@@ -232,11 +232,11 @@ class Trial:
         self.model.apply(None, writes)
 
     def _remove_matching(self, tab: Tab) -> None:
-        pattern = self._pattern()
+        pattern = self._pattern().removesuffix("*") + "*"
         if self.rng.random() < 0.5:
             # A random pattern is usually forbidden or matches at most one key. To test the removal
             # of several keys, try ten patterns and pick the allowed one with the most keys.
-            tried = [self._pattern() for _ in range(10)]
+            tried = [self._pattern().removesuffix("*") + "*" for _ in range(10)]
             allowed = [one for one in tried if self.model.may_remove(tab.user, one)]
             pattern = max(allowed, key=lambda one: len(self.model.shown(one)), default=pattern)
         is_allowed, keys = self.model.may_remove(tab.user, pattern), self.model.shown(pattern)

@@ -31,7 +31,7 @@ RANGES: list[Any] = [
 
 
 def observe(db: Any) -> list[object]:
-    results = [db.query("a/*", shallow=True), db.query("a/1")]
+    results = [db.query("a/*", shallow=True), db.query("a/1*")]
     for options in RANGES:
         results.append(db.query("a/*", **options))
         results.append(db.query("a/*", limit=2, reverse=True, **options))
