@@ -9,8 +9,6 @@ x-node: &node
 
 x-set: &set
   NUN_REPLICATE_ADDR: one:3014,two:3014,three:3014
-  # Without this, an empty node that starts first would acknowledge writes in a set of its own.
-  NUN_ELECTION_QUORUM: majority
 
 services:
   one:

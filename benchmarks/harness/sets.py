@@ -86,11 +86,13 @@ def nodes(
         created = [
             running.enter_context(bench.made_node(variables, tree=tree)) for _ in range(count)
         ]
-        if count > 1:
+        if count == 1:
+            created[0].start()
+        else:
             introduce(created)
-        created[0].start()
-        for node in created[1:]:
-            node.start(node.listens)
+            # The node that was started first becomes the primary, once a majority runs.
+            for node in created:
+                node.start(node.listens)
         for node in created[1:]:
             wait_until(partial(follows, created[0], node), "a node to follow")
         yield created

@@ -148,14 +148,8 @@ PLANS: Final[Mapping[str, Plan]] = {
     "full": Plan(faults=("disk-full", "disk-fails", "drop", "isolate", "stop")),
     # The nodes start for the first time in random order, while connections fail.
     "starts": _STARTS,
-    # Five nodes start in random order while connections fail. An election requires a majority here,
-    # because otherwise two groups could each form a replica set.
-    "starts-five": replace(
-        _STARTS,
-        nodes=5,
-        apart=(0.0, 1.0),
-        config=NodeConfig(write_concern="majority", election_quorum="majority"),
-    ),
+    # Five nodes start in random order while connections fail.
+    "starts-five": replace(_STARTS, nodes=5, apart=(0.0, 1.0)),
     "members": Plan(spare=2, faults=(*USUAL_FAULTS, *CHANGES, *CHANGES)),
     # Members lose their disks, and start again from their snapshots.
     "from-snapshots": Plan(faults=("replace-from-snapshots", "crash", "drop", "slow")),

@@ -265,7 +265,6 @@ class Member:
         self.hand_over.check_log()
         self.state_check.tick()
         self._waiting.tick()
-        self.discovery.unmet.tick()
 
     def _explain_staleness(self) -> None:
         peers = self.peers

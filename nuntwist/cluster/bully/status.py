@@ -79,7 +79,6 @@ class ClusterStatus(SetStatus):
         is_waiting = peers.primary is None and not (peers.is_isolated or peers.failed)
         if is_waiting and not found and (reason := self._waiting.reason()):
             found.append(reason)
-        found += self.discovery.unmet.warnings()
         if self.voter.identity.hard_state.unsettled:
             found.append(UNSETTLED)
         return found

@@ -143,12 +143,14 @@ class WaitingMessages:
                 f"this node waits for {in_short(options.fixed)}, which alone may be primary"
                 " (NUN_ELECTION): start that node, or name another one on all nodes"
             )
-        reached = 1 + len(peers.connections) - len(peers.readers)
-        if options.quorum == "majority" and reached <= options.size // 2:
+        discovery = self._discovery
+        if not discovery.reaches_enough_nodes:
+            absent = ", ".join(map(in_short, discovery.absent_addresses()))
             return (
-                f"there is no replica set yet, and this node reaches {reached} of {options.size}"
-                " nodes, itself included: it waits for a majority (NUN_ELECTION_QUORUM=majority)."
-                " Start the others, or check their addresses in NUN_REPLICATE_ADDR"
+                f"there is no replica set yet, and this node reaches {discovery.reached_nodes} of"
+                f" {discovery.configured_nodes} nodes, itself included: it waits for a majority."
+                f" Not reached: {absent or 'none'}. Start these nodes, or check the firewall and"
+                " NUN_REPLICATE_ADDR"
             )
         return (
             f"there is no replica set yet, and this node waits for"

@@ -206,7 +206,7 @@ class ReplicaSetOptions:
 
     address: str
     others: tuple[str, ...] = ()
-    quorum: str = "auto"
+    quorum: str = "majority"
     fixed: str | None = None
     timing: Timing = field(default_factory=Timing)
     key: bytes = field(default=b"", repr=False)

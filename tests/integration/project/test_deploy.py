@@ -185,7 +185,6 @@ def set_of_three(
             place = tmp_path / name
             place.mkdir()
             environment = service["environment"]
-            assert environment["NUN_ELECTION_QUORUM"] == "majority"
             for other, theirs in ports.items():
                 environment = {
                     key: re.sub(rf"\b{other}:3014\b", f"127.0.0.1:{theirs['3014']}", value)

@@ -80,6 +80,7 @@ def test_the_first_node_accepts_writes_soon_although_its_peers_are_down(tmp_path
             variables={
                 "NUN_TCP_ADDR": f"tcp:{port}:interface=127.0.0.1",
                 "NUN_REPLICATE_ADDR": f"{others},127.0.0.1:{port}",
+                "NUN_ELECTION_QUORUM": "auto",
             },
         )
         began = time.monotonic()

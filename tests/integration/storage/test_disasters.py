@@ -267,7 +267,6 @@ def test_a_single_node_grows_into_a_replica_set(
     nodes = [first, *others]
     final = {
         "NUN_REPLICATE_ADDR": ",".join(map(address_of, nodes)),
-        "NUN_ELECTION_QUORUM": "majority",
     }
     if was_one_change:
         first.stop()

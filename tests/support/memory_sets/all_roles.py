@@ -31,7 +31,7 @@ from tests.simulation.node import CHECK_SECONDS, SimulatedNode, address_of
 from tests.support.inputs.examples import DATABASE, Example
 from tests.support.memory_nodes.plugins import APPS, Commands
 from tests.support.memory_sets.memory_engine import MemoryEngine
-from tests.support.memory_sets.quiet_set import QuietSet
+from tests.support.memory_sets.quiet_set import HEAD_START, QuietSet
 
 KINDS: Final = {
     "majority": NodeConfig(write_concern="majority"),
@@ -155,7 +155,10 @@ class AllRoles(QuietSet):
             node.plugins = (Commands(), *APPS)
             node.limits = replace(node.limits, snapshot_commit=2.0)
         self.start(PRIMARY)
-        self.until(lambda: self.primary.journal.not_primary is None)
+        if self.engine is None:
+            self.run(HEAD_START)
+        else:
+            self.until(lambda: self.primary.journal.not_primary is None)
         self.start(*range(SECONDARY, READER + 1))
         self.until(self._has_members)
         self._open_ports()

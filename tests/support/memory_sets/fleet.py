@@ -15,7 +15,7 @@ from nuntwist.config import NodeConfig
 from tests.simulation.clients.host import PlainHost, url_of
 from tests.simulation.node import SimulatedNode, address_of
 from tests.support.memory_nodes.bucket import Bucket
-from tests.support.memory_sets.quiet_set import QuietSet
+from tests.support.memory_sets.quiet_set import HEAD_START, QuietSet
 
 OK = "ok \n"
 THREE = (1, 2, 3)
@@ -72,13 +72,16 @@ class Fleet(QuietSet):
         node.lives = source.lives
         return node
 
-    def deploy(self, *places: int, peers: Iterable[int] | None = None, s3: bool = True) -> None:
+    def deploy(
+        self, *places: int, peers: Iterable[int] | None = None, s3: bool = True, **settings: Any
+    ) -> None:
         """Start a single node, or a replica set whose primary is the first node."""
         if peers is None:
             peers = places if len(places) > 1 else ()
         for place in places:
-            self.new(place, peers, s3).start()
-            self.until_ready(place)
+            self.new(place, peers, s3, **settings).start()
+            self.run(HEAD_START)
+        self.until_ready(*places)
         self.run(1.0)
         self.do(places[0], "create-db shop tok")
 

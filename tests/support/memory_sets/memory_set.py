@@ -100,6 +100,7 @@ class MemorySet:
     :param check_every: the seconds between two comparisons of the nodes' states.
     :param durability: the durability setting of all nodes, ``os`` or ``disk``.
     :param fixed: the id of the fixed primary; by default the primary is elected.
+    :param quorum: the value of NUN_ELECTION_QUORUM.
     :param plugins: returns the plugins for a node id.
     :param readers: the number of readers in addition to the members. They have the highest ids.
     """
@@ -112,6 +113,7 @@ class MemorySet:
         limits: Limits | None = None,
         concern: Concern | None = None,
         fixed: int | None = None,
+        quorum: str = "majority",
         check_every: float = CHECK_SECONDS,
         plugins: Callable[[int], Sequence[object]] = lambda me: (),
         readers: int = 0,
@@ -119,6 +121,7 @@ class MemorySet:
         self.readers = list(range(size + 1, size + readers + 1))
         self.plugins = plugins
         self.check_every = check_every
+        self.quorum = quorum
         self.fixed = "" if fixed is None else f"node-{fixed}:3014"
         self.concern = concern or Concern(False, 1000)
         self.durability, self.limits = durability, limits
@@ -172,6 +175,7 @@ class MemorySet:
             replicate_addresses=tuple(map(self._address, members)),
             role="reader" if me in self.readers else "member",
             election=self.fixed or "bully",
+            election_quorum=self.quorum,
             durability=self.durability,
             write_concern="majority" if self.concern.majority else "primary",
         )

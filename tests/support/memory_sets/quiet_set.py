@@ -16,6 +16,9 @@ from tests.simulation.network import Network
 from tests.simulation.node import SimulatedNode, address_of
 from tests.support.memory_sets.memory_engine import MemoryEngine
 
+HEAD_START = 0.5
+"""The seconds by which the node that is to become primary starts before the others."""
+
 
 class QuietSet:
     """A replica set of simulated nodes, which are all initially stopped.
@@ -65,8 +68,9 @@ class QuietSet:
 
     def form(self) -> int:
         """Start all nodes, wait until they form a replica set, and return the primary's number."""
+        # The node that was started first creates the replica set.
         self.start(1)
-        self.until(self.primaries)
+        self.run(HEAD_START)
         for place in self.places[1:]:
             self.start(place)
         self.until(self.is_formed)

@@ -370,7 +370,7 @@ def test_a_declared_copy_holds_its_jobs_even_if_it_restarts_before_it_is_primary
     fleet = production(member)
     hold_jobs = Mock()
     monkeypatch.setattr("nuntwist.jobs.oversight.hold_jobs", hold_jobs)
-    fleet.copy(ORIGINAL, COPY, [8]).configure(election_quorum="majority")
+    fleet.copy(ORIGINAL, COPY, [8])
     fleet.start(COPY)
     fleet.do(COPY, "declare-directory copy")
     assert not hold_jobs.called

@@ -12,7 +12,6 @@ adds and removes members).
   it has them again.
 - ``restoration``: nodes that have only snapshots form a new replica set.
 - ``outsiders``: reports connected nodes that stay outside this replica set, with advice.
-- ``unmet_nodes``: warns if this node is alone, and has never met the nodes that it lists.
 - ``peer_settings``: reports nodes with other plugins or another election.
 - ``peers``: the replica set as one node knows it, with one connection to each other node.
 """

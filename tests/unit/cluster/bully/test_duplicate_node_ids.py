@@ -41,7 +41,7 @@ def takes_no_part(node: SimulatedNode) -> bool:
 
 @pytest.mark.parametrize("at_once", [True, False])
 def test_a_copy_of_a_lone_node_is_refused(errors: list[str], at_once: bool) -> None:
-    set_ = QuietSet(2)
+    set_ = QuietSet(2, election_quorum="auto")
     set_.start(1)
     set_.until(set_.primaries)
     set_.ask(1, "create-db d t", "use-db d t", "set k 1")

@@ -305,7 +305,7 @@ def test_an_empty_node_replaces_the_member_that_had_its_address(three: MemorySet
 
 
 def test_two_lone_primaries_that_meet_form_one_replica_set() -> None:
-    nodes = MemorySet(2)
+    nodes = MemorySet(2, quorum="auto")
     nodes.isolate(2)
     nodes.run(1.5)
     assert [nodes.nodes[me].node.info.role for me in (1, 2)] == ["Primary"] * 2
@@ -320,7 +320,7 @@ def test_two_lone_primaries_that_meet_form_one_replica_set() -> None:
 
 
 def test_an_empty_lone_primary_joins_one_that_has_data() -> None:
-    nodes = MemorySet(2)
+    nodes = MemorySet(2, quorum="auto")
     nodes.isolate(2)
     nodes.run(1.5)
     nodes.nodes[2].admin("create-db d t")

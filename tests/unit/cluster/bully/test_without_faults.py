@@ -145,8 +145,8 @@ def test_secondaries_accept_and_count_entries_whose_timestamps_are_in_the_future
 # -- startup ---------------------------------------------------------------------------------------
 
 
-def test_the_first_node_serves_after_one_election_timeout_without_the_others() -> None:
-    set_ = QuietSet()
+def test_with_the_quorum_auto_the_first_node_serves_after_one_election_timeout() -> None:
+    set_ = QuietSet(election_quorum="auto")
     set_.start(1)
     assert set_.until(set_.primaries) <= ROUND + 0.05
     assert set_.ask(1, "create-db d t", "use-db d t", "set k 1")[-1] == "ok \n"
@@ -182,8 +182,8 @@ def test_nodes_started_together_form_one_replica_set(seed: int) -> None:
     assert len(set_.primaries()) == 1
 
 
-def test_the_first_node_waits_for_a_second_if_the_quorum_is_majority() -> None:
-    set_ = QuietSet(election_quorum="majority")
+def test_the_first_node_waits_for_a_second() -> None:
+    set_ = QuietSet()
     set_.start(1)
     set_.run(60.0)
     assert set_.primaries() == []
@@ -273,7 +273,7 @@ class Hangup(Protocol):
 
 
 def test_a_proxy_that_closes_at_once_does_not_delay_the_first_election() -> None:
-    set_ = QuietSet()
+    set_ = QuietSet(election_quorum="auto")
     set_.network.listen(address_of(2), 2, Process(set_.clock), Hangup)
     set_.start(1)
     set_.until(lambda: set_.primaries() == [1])
@@ -282,7 +282,7 @@ def test_a_proxy_that_closes_at_once_does_not_delay_the_first_election() -> None
 def test_a_node_creates_no_replica_set_while_a_peer_refuses_its_secret(
     events: list[LogEvent], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    set_ = QuietSet()
+    set_ = QuietSet(election_quorum="auto")
     set_.start(1)
     set_.until(set_.primaries)
     monkeypatch.setattr(simulated_node, "_KEY", b"w" * 32)
@@ -306,7 +306,7 @@ def three_of_four() -> QuietSet:
     """Return a replica set of three whose primary is node 1. Node 4 has not been started."""
     set_ = QuietSet(4)
     set_.start(1)
-    set_.until(set_.primaries)
+    set_.run(ROUND / 2)
     set_.start(2, 3)
     set_.until(lambda: len(set_.nodes[3].member.peers.members) == 3)
     return set_
@@ -347,7 +347,7 @@ def test_the_loss_and_the_return_of_the_majority_are_logged_without_flooding(
 
 
 def test_a_starting_node_logs_once_that_it_waits_for_a_majority(events: list[LogEvent]) -> None:
-    set_ = QuietSet(election_quorum="majority")
+    set_ = QuietSet()
     set_.start(1)
     set_.run(4.0)
     assert not any("it waits for a majority" in line for line in lines(events, "warn"))
@@ -399,7 +399,7 @@ def test_an_election_can_be_forced_on_a_primary_or_a_secondary(where: str) -> No
 
 
 def test_a_lone_node_wins_a_forced_election_at_once() -> None:
-    set_ = QuietSet()
+    set_ = QuietSet(election_quorum="auto")
     set_.start(1)
     set_.until(set_.primaries)
     set_.ask(1, "create-db d t", "use-db d t", "set k 1")

@@ -162,7 +162,7 @@ def test_the_named_node_is_the_primary_and_the_others_join_it() -> None:
 
 def test_a_former_lone_primary_joins_the_node_that_is_named_as_fixed_primary() -> None:
     """Node 1 ran alone and accepted writes before the operator named node 2 as the primary."""
-    nodes = MemorySet(2)
+    nodes = MemorySet(2, quorum="auto")
     nodes.isolate(1)
     nodes.run(3.0)
     assert nodes.nodes[1].node.info.role == nodes.nodes[2].node.info.role == "Primary"
@@ -181,7 +181,7 @@ def test_a_former_lone_primary_joins_the_node_that_is_named_as_fixed_primary() -
 
 
 def test_an_isolated_node_waits_for_the_fixed_primary_and_creates_no_replica_set() -> None:
-    nodes = MemorySet(2, fixed=2)
+    nodes = MemorySet(2, fixed=2, quorum="auto")
     nodes.isolate(1)
     nodes.run(10.0)
     assert nodes.members[1].peers.set_id == 0

@@ -53,7 +53,7 @@ def assert_waiting(fleet: Fleet, *places: int) -> None:
 def continue_with_the_survivor(fleet: Fleet, place: int) -> None:
     fleet.restart(place, election_quorum="none")
     fleet.until_united(*THREE)
-    fleet.restart(place, election_quorum="auto")
+    fleet.restart(place, election_quorum="majority")
 
 
 @disaster
@@ -215,7 +215,7 @@ def two_empty_nodes_form_a_replica_set_before_the_restored_one(fleet: Fleet) -> 
 @disaster
 def an_empty_node_serves_before_the_restored_ones(fleet: Fleet) -> tuple[int, ...]:
     lose_disks(fleet, *THREE)
-    fleet.deploy(1, peers=THREE, s3=False)
+    fleet.deploy(1, peers=THREE, s3=False, election_quorum="auto")
     fleet.do(1, USE, *(f"set other {number}" for number in range(30)))
     fleet.restart(1)
     fleet.start(2, 3)
@@ -279,6 +279,7 @@ def the_survivor_has_lost_its_id_and_meets_an_empty_node(fleet: Fleet) -> tuple[
     fleet.kill(3)
     fleet.nodes[3].identity_files.remove("node.json")
     lose_disks(fleet, 1, 2, s3=False)
+    fleet.nodes[1].configure(election_quorum="auto")
     fleet.start(1)
     fleet.until_ready(1)
     fleet.start(3)
