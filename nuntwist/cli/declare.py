@@ -19,12 +19,14 @@ _DECLARED: Final = re.compile("empty")
 def declare(node: RemoteNode, what: str) -> None:
     """Tell a running node whether its data directory was moved, or is a copy.
 
-    A node that finds its directory copied suspends its links, and its snapshots in S3 or in the
-    storage of a plugin. A member at another address also keeps away from its replica set.
+    A node that finds its directory copied holds its stored jobs. It suspends its links, and its
+    snapshots in S3 or in the storage of a plugin. A member at another address also keeps away from
+    its replica set.
 
     "moved" says that the original is gone for good, and lets all that resume. "copy" gives the node
     a new identity: it keeps its keys, drops its members and links, and never writes to the S3
-    prefix of its original. With the storage of a plugin, restart the node afterwards.
+    prefix of its original. Its jobs stay held. With the storage of a plugin, restart the node
+    afterwards.
 
     To declare a copy before its first start, create the file copy.signal in its data directory.
     """

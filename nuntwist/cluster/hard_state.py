@@ -26,6 +26,8 @@ from nuntwist.storage.data_directory import NEW, write_durably
 FILE_NAME = "node.json"
 _WHOLE_LOG = (1 << 63) - 1
 """The value of ``copied_until`` from the detection of a copy until the log has been read."""
+MOVED = "moved"
+COPY = "copy"
 UNSETTLED = (
     "the data directory was copied or moved, so this node writes no snapshots to S3 or to a plugin,"
     " uses no links, and at a new address contacts no member. If the original is gone for good, run"
@@ -95,6 +97,9 @@ class HardState(Struct, frozen=True):
     :ivar oplog: the name of the kind of log that the node last used.
     :ivar suspended_at: the last log index when the storage of a plugin was suspended; None if it is
         not. Any later snapshot there was written by another node.
+    :ivar jobs_until: the last log index when the directory first started after it was copied; 0 if
+        it never was. The jobs up to that index are held, unless ``declared`` is ``moved``.
+    :ivar declared: ``moved`` or ``copy``; empty while that is unknown.
     """
 
     formed: int = 0
@@ -116,6 +121,8 @@ class HardState(Struct, frozen=True):
     storage: str = ""
     oplog: str = "disk"
     suspended_at: int | None = None
+    jobs_until: int = 0
+    declared: str = ""
 
     @property
     def is_replicated(self) -> bool:
@@ -203,10 +210,11 @@ class NodeIdentity:
         if changed != self.hard_state:
             self._change(self.epoch, changed)
 
-    def become_copy(self, node_id: int, original: Ties, last_index: int) -> None:
+    def become_copy(self, node_id: int, original: Ties, last_index: int, jobs_until: int) -> None:
         """Give the node a new id, and forget its replica set, in one durable write.
 
         :param last_index: the last log index of the copied data.
+        :param jobs_until: the log index up to which the stored jobs are those of the original.
         :raise OSError: if the file could not be written. Nothing has changed then.
         """
         changed = self._changed(
@@ -216,6 +224,8 @@ class NodeIdentity:
             unsettled=False,
             original=original,
             copied_until=last_index,
+            jobs_until=jobs_until,
+            declared=COPY,
         )
         former_id = self.node_id
         self.node_id = node_id

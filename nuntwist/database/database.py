@@ -22,7 +22,7 @@ from nuntwist.base.limits import INTERNAL_KEY_MEMORY, DatabaseUsage
 from nuntwist.base.log_entry import ADMIN_ID, INDEX, KEY, SET, STAMP, VALUE, LogEntry
 from nuntwist.database.expired_responses import EXPIRED_PREFIX, ExpiredResponses
 from nuntwist.database.file_records import FILE_PREFIX, StoredFiles, named_file
-from nuntwist.database.jobs import StoredJobs
+from nuntwist.database.jobs import NO_HOLD, JobHold, StoredJobs
 from nuntwist.database.key_index import KeyIndex
 from nuntwist.database.lifetimes import Lifetimes
 from nuntwist.database.link_state import DIAL_PREFIX, LINK_PREFIX, LinkState
@@ -72,8 +72,8 @@ recomputed, so that a new primary knows to restart that job."""
 JOB_PREFIX = b"$$job_"
 """Prefix of the stored jobs of an application (:mod:`nuntwist.jobs.records`)."""
 JOBS_HELD_KEY = b"$$jobs_held"
-"""A restore sets this key. Jobs that were stored before it (at a lower log index) do not run until
-the admin releases them, because they may already have run since the backup was made."""
+"""Says which jobs do not run until the admin releases them, because they may already have run since
+a backup or a copy was made (:class:`nuntwist.database.jobs.JobHold`)."""
 SERVER_PREFIXES = (
     RESPONSES_PREFIX,
     MEMBERS_KEY,
@@ -328,17 +328,16 @@ class StoredDatabase:
             if entry[VALUE] is not None and entry[INDEX] > 0
         ]
 
-    def count_held_jobs(self) -> int:
-        """Return the number of restored jobs that wait for the admin; see ``JOBS_HELD_KEY``."""
+    @property
+    def job_hold(self) -> JobHold:
+        """Which jobs wait for the admin."""
         marker = self.find(JOBS_HELD_KEY)
-        if marker is None:
-            return 0
-        return sum(
-            log_index < marker[INDEX]
-            for group, jobs in self.jobs.groups.items()
-            if not (group.has_failed or group.repeats)
-            for _, log_index, _ in jobs
-        )
+        return NO_HOLD if marker is None or marker[VALUE] is None else JobHold.of(marker)
+
+    def count_held_jobs(self) -> int:
+        """Return the number of jobs that wait for the admin."""
+        before = self.job_hold.before
+        return self.jobs.count_before(before) if before else 0
 
     def key_count(self) -> int:
         """How many entries there are, tombstones included."""

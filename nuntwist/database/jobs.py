@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from typing import Final, NamedTuple, TypeAlias
 
@@ -94,6 +95,44 @@ def header_of(entry: LogEntry) -> Header:
         return _UNREADABLE
 
 
+_HOLD: Final = re.compile(rb"(copy|before) ([0-9]{1,20})")
+
+
+class JobHold(NamedTuple):
+    """Which jobs of a database are held, because they may have run elsewhere.
+
+    A marker key stores this. With an empty value, it holds the jobs that were stored before it. So
+    does ``copy INDEX``, which is written in a copied data directory. If that turns out to be moved,
+    the value becomes ``before INDEX``, so that the jobs of an earlier restore stay held.
+
+    :ivar before: jobs with a lower log index are held, except for repeating ones.
+    :ivar after_move: the value of ``before`` after a declared move; None if that releases no jobs.
+    """
+
+    before: int = 0
+    after_move: int | None = None
+
+    @classmethod
+    def of(cls, marker: LogEntry) -> JobHold:
+        """Return the hold that a marker stores."""
+        found = _HOLD.fullmatch(marker[VALUE] or b"")
+        if found is None:
+            return cls(marker[INDEX])
+        index = int(found[2])
+        return cls(marker[INDEX], index) if found[1] == b"copy" else cls(index)
+
+    def marker_of_copy(self) -> bytes:
+        """Return the value of the marker that replaces this hold in a copied data directory."""
+        return b"copy %d" % self.before
+
+    def marker_after_move(self) -> bytes | None:
+        """Return the value of the marker after a declared move; None if it is removed."""
+        return b"before %d" % self.after_move if self.after_move else None
+
+
+NO_HOLD: Final = JobHold()
+
+
 class JobGroup(NamedTuple):
     """The fields of a :class:`Header` that determine the state of a job."""
 
@@ -143,6 +182,15 @@ class StoredJobs(dict[bytes, LogEntry]):
             self.groups[group] = SortedList()
         self.groups[group].add((header.due, entry[INDEX], key))
         self.by_address[header.charged_address] += 1
+
+    def count_before(self, index: int) -> int:
+        """Count the jobs stored before a log index, except for repeating and failed ones."""
+        return sum(
+            log_index < index
+            for group, jobs in self.groups.items()
+            if not (group.has_failed or group.repeats)
+            for _, log_index, _ in jobs
+        )
 
     def _remove(self, key: bytes) -> None:
         entry = self.pop(key)

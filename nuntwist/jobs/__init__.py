@@ -8,5 +8,5 @@ address of the visitor whose call has scheduled it, perhaps through other jobs.
 - ``cron``          the times of a job with ``cron``
 - ``records``       the stored form of a job, and its limits
 - ``inspection``    counts jobs by state, and finds those that an application cannot run
-- ``oversight``     holds the jobs that a new primary has restored, and reports on the others
+- ``oversight``     holds the jobs of restored or copied data, and reports on the others
 """

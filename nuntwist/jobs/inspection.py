@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, get_args
 
-from nuntwist.base.log_entry import INDEX, LogEntry
-from nuntwist.database.database import JOBS_HELD_KEY, StoredDatabase
+from nuntwist.base.log_entry import LogEntry
+from nuntwist.database.database import StoredDatabase
 from nuntwist.database.jobs import DueJob, Header, JobGroup, header_of
 from nuntwist.errors import CommandError
 from nuntwist.interfaces import IApplication
@@ -65,15 +65,14 @@ def jobs_by_state(
     app: IApplication | None, database: StoredDatabase
 ) -> Iterator[tuple[JobState, JobGroup, Sequence[DueJob]]]:
     """Yield all jobs of a database in lists, each with one state and sorted by due time."""
-    marker = database.find(JOBS_HELD_KEY)
+    held_before = database.job_hold.before
     for group, jobs in database.jobs.groups.items():
         state = _state_unless_held(app, group)
-        if marker is None or group.has_failed or group.repeats:
+        if not held_before or group.has_failed or group.repeats:
             yield state, group, jobs
         else:
-            restored_at = marker[INDEX]
-            yield "held", group, [job for job in jobs if job[1] < restored_at]
-            yield state, group, [job for job in jobs if job[1] >= restored_at]
+            yield "held", group, [job for job in jobs if job[1] < held_before]
+            yield state, group, [job for job in jobs if job[1] >= held_before]
 
 
 def summarize(app: IApplication | None, database: StoredDatabase, now: int) -> JobSummary:

@@ -1,4 +1,5 @@
-"""Holds the jobs that a new primary has restored, and reports on its stored jobs."""
+"""Holds the jobs that a new primary has from snapshots or from a copied data directory, and reports
+on its stored jobs."""
 
 from __future__ import annotations
 
@@ -9,8 +10,9 @@ from typing import Final
 from twisted.logger import Logger
 
 from nuntwist.base.lifecycle import NodePart
+from nuntwist.base.log_entry import REMOVE, SET
 from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import StoredDatabase
+from nuntwist.database.database import JOBS_HELD_KEY, StoredDatabase
 from nuntwist.database.jobs import header_of
 from nuntwist.errors import CommandError, counted
 from nuntwist.interfaces import IApplication
@@ -41,37 +43,86 @@ class JobOversight(NodePart):
         self._scheduler = pipeline.scheduler
         self._must_hold = False
         self._restored_index: int | None = None
+        self._must_review_copy = False
+        self._copied_until = 0
+        self._has_moved = False
 
     def note_restore(self, index: int) -> None:
         """Record that the node has started from snapshots alone, such as those in an S3 bucket. Its
         jobs may already have run since then, so :meth:`become_primary` holds them for the admin."""
         self._restored_index = index
 
+    def note_copy(self, index: int, has_moved: bool) -> None:
+        """Record that the log up to an index came from another data directory.
+
+        :param has_moved: whether that directory is known to be gone. Otherwise its node may run the
+            same jobs, so they are held here.
+        """
+        self._copied_until = index
+        self._has_moved = has_moved
+
     def become_primary(self) -> None:
-        """Hold restored jobs, and report those that cannot run. No part may write before this."""
+        """Hold restored and copied jobs, and report those that cannot run. No part may write before
+        this."""
         # Jobs from restored snapshots may already have run, so hold them for the admin. This is not
         # needed if the log has grown since, because the node has then caught up with a running
         # replica set, and its jobs are current.
         self._must_hold = self._restored_index == self._journal.index
-        self.hold_restored_jobs()
+        self._must_review_copy = self._copied_until > 0
+        self.update_holds()
         for database in self._catalogue.by_name.values():
             if database.jobs:
                 self._scheduler.work(self._log_mismatches(database))
 
-    def hold_restored_jobs(self) -> bool:
-        """Hold the restored jobs, if this primary has yet to do so.
+    def release_moved_jobs(self) -> None:
+        """Release the jobs of a data directory that is now known as moved. Any other node than the
+        primary does that when it becomes primary."""
+        if self._journal.not_primary is None:
+            self._must_review_copy = True
+            self.update_holds()
+
+    @property
+    def holds_copied_jobs(self) -> bool:
+        """Whether a declared move would release jobs."""
+        return any(map(self._is_held_as_copy, self._catalogue.by_name.values()))
+
+    def update_holds(self) -> bool:
+        """Hold or release jobs, if this primary has yet to do so.
 
         :return: False if the log has no room to record that. No job may start then.
         """
-        if self._must_hold:
+        if self._must_hold or self._must_review_copy:
             self._scheduler.open_turn()
             try:
                 for database in self._catalogue.by_name.values():
-                    hold_jobs(self._state, database)
+                    self._update_hold(database)
             except CommandError:
                 return False
             self._must_hold = False
+            self._must_review_copy = False
         return True
+
+    def _update_hold(self, database: StoredDatabase) -> None:
+        hold = database.job_hold
+        if self._must_hold:
+            hold_jobs(self._state, database)
+        elif self._has_moved:
+            if self._is_held_as_copy(database):
+                value = hold.marker_after_move()
+                self._state.change(database, REMOVE if value is None else SET, JOBS_HELD_KEY, value)
+        elif database.jobs.count_before(self._copied_until + 1) > database.count_held_jobs():
+            self._state.change(database, SET, JOBS_HELD_KEY, hold.marker_of_copy())
+            _logger.warn(
+                "the data directory was copied or moved, so the stored jobs of the database {name}"
+                " are held, except for repeating ones. If it was moved, run nun-db declare moved;"
+                " otherwise retry or discard them with nun-db jobs",
+                name=database.name.decode(),
+            )
+
+    def _is_held_as_copy(self, database: StoredDatabase) -> bool:
+        """Whether jobs are held because of this copy. An older hold was copied with the data."""
+        hold = database.job_hold
+        return hold.after_move is not None and hold.before > self._copied_until
 
     def _log_mismatches(self, database: StoredDatabase) -> Iterator[None]:
         """Log the stored jobs that this node cannot run. This yields before each job, so that

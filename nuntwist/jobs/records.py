@@ -13,7 +13,7 @@ from typing import Final
 
 from nuntwist.base.limits import VISITOR_PERCENT
 from nuntwist.base.log_entry import INDEX, VALUE, LogEntry
-from nuntwist.database.database import JOB_PREFIX, JOBS_HELD_KEY, StoredDatabase
+from nuntwist.database.database import JOB_PREFIX, StoredDatabase
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.errors import ALREADY_LOGGED, Error, ErrorKind, UsageError
 
@@ -88,7 +88,6 @@ def arguments_of(entry: LogEntry) -> bytes:
 
 
 def is_held(database: StoredDatabase, entry: LogEntry, header: Header) -> bool:
-    """Whether a job is held: it came from a restore, and does not run until the admin retries it. A
-    repeating job is never held."""
-    marker = database.find(JOBS_HELD_KEY)
-    return marker is not None and entry[INDEX] < marker[INDEX] and not header.repeats
+    """Whether a job is held: it came from a restore or a copy, and does not run until the admin
+    releases it. A repeating job is never held."""
+    return entry[INDEX] < database.job_hold.before and not header.repeats

@@ -309,6 +309,7 @@ class SimulatedNode:
 
     def _make_replicas(self, identity: NodeIdentity) -> None:
         process = self.process
+        identity.record_copy(max(self.node.journal.index, self.oplog.last.index))
         world = World(
             self._rng,
             lambda address: SimulatedEndpoint(self._network, self.place, process, address),

@@ -87,6 +87,8 @@ class Runner:
         # The database whose jobs are queued; None if the queue must be rebuilt.
         self._database: StoredDatabase | None = None
         self._queue = JobQueue()
+        # The log index before which jobs were held when the queue was filled.
+        self._held_before = 0
         self._rounds = Rounds()
         # The stored jobs that are not queued yet, earliest first. They are queued in slices, so
         # that a new primary with many jobs serves its clients and peers meanwhile.
@@ -186,6 +188,7 @@ class Runner:
 
     def _fill_queue(self, database: StoredDatabase) -> None:
         self._queue = JobQueue()
+        self._held_before = database.job_hold.before
         self._unqueued = merge(*(list(jobs) for jobs in database.jobs.groups.values()))
 
     def _load(self, database: StoredDatabase) -> None:
@@ -216,6 +219,20 @@ class Runner:
         for name in sorted(unscheduled):
             self._outcomes.schedule_first(database, self._jobs[name])
         self._database = database
+        self._fill_queue(database)
+
+    def _load_released(self, database: StoredDatabase) -> None:
+        """Queue the jobs that a declared move has released, without disturbing the running ones."""
+        released = range(database.job_hold.before, self._held_before)
+        unfinished = [
+            database.jobs[key]
+            for group, jobs in database.jobs.groups.items()
+            if (group.is_started or group.has_predecessor) and not group.repeats
+            for _, index, key in jobs
+            if index in released and group.name in self._jobs
+        ]
+        for entry in unfinished:
+            self._outcomes.recover(database, entry)
         self._fill_queue(database)
 
     # -- the review ----------------------------------------------------------------------------
@@ -264,7 +281,7 @@ class Runner:
             return
         # While writes are refused, neither the start nor the end of a run could be stored.
         may_start = self._journal.refusal is None and self._may_start
-        if may_start and self._oversight.hold_restored_jobs():
+        if may_start and self._oversight.update_holds():
             self._update_queue(database)
             self._store_starts(database, awaits_round=round_seconds > 0)
         self._launch_next()
@@ -329,6 +346,8 @@ class Runner:
         offset = self._clock.wall() - self._clock.seconds()
         if database is not self._database:
             self._load(database)
+        elif database.job_hold.before < self._held_before:
+            self._load_released(database)
         elif offset < self._clock_offset - SET_BACK_SECONDS:
             self._fill_queue(database)
         self._clock_offset = offset

@@ -34,7 +34,7 @@ from nuntwist.cluster.bully.replication.secondary import Secondary
 from nuntwist.cluster.bully.replication.state_check import StateCheck
 from nuntwist.cluster.bully.status import ClusterStatus
 from nuntwist.cluster.bully.waiting_messages import WaitingMessages
-from nuntwist.cluster.hard_state import NodeIdentity, RestoredData
+from nuntwist.cluster.hard_state import MOVED, NodeIdentity, RestoredData
 from nuntwist.cluster.peers.handshake import Peer
 from nuntwist.cluster.peers.table import ONE_IS_A_COPY, PeerConnection, ReplicaSetOptions
 from nuntwist.cluster.services import ReplicaParts, Services
@@ -260,7 +260,7 @@ class Member:
         self._explain_staleness()
         if hard_state.unsettled and self._follows_settled_primary():
             _logger.info("this node has caught up with its replica set, so it counts as moved")
-            self.voter.save(unsettled=False, suspended_at=None)
+            self.voter.save(unsettled=False, suspended_at=None, declared=MOVED)
         self.primary.update_addresses()
         self.hand_over.check_log()
         self.state_check.tick()

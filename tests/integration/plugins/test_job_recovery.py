@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import signal
 from pathlib import Path
 
@@ -95,9 +96,33 @@ def test_a_restore_reports_held_jobs_which_are_managed_by_their_ids(tmp_path: Pa
         nun_db(*admin, "backup", archive)
         restored = nun_db(*admin, "restore", archive, "--force")
         assert "\nheld 2 jobs of app, " in restored.stdout, restored.stderr
+        status = nun_db(*admin, "status")
+        assert (status.returncode, "it holds 2 stored jobs" in status.stdout) == (1, True)
         assert nun_db(*admin, "jobs", "retry", first).stdout == "scheduled 1 job\n"
         assert nun_db(*admin, "jobs", "discard", second).stdout == "discarded 1 job\n"
         _, reminder, digest = nun_db(*admin, "jobs", "list").stdout.splitlines()
         assert reminder.split()[:3] == [first, "remind", "scheduled"]
         assert " cart/1 " in reminder
         assert " 0 9 29 2 * UTC " in digest
+        assert nun_db(*admin, "status").returncode == 0
+
+
+def test_a_copied_directory_holds_its_jobs_until_it_is_declared_as_moved(tmp_path: Path) -> None:
+    (tmp_path / "public").mkdir()
+    (tmp_path / "rules.toml").write_text("")
+    (tmp_path / "functions.py").write_text(KEYED)
+    with Process(tmp_path / "original", variables={"NUN_APP": str(tmp_path)}) as original:
+        original.create("app")
+        with connect(url(original), "app", token="tok") as db:
+            db.call("plan", {"key": "cart/1"})
+        original.stop()
+    copy = Process(tmp_path / "copy", variables={"NUN_APP": str(tmp_path), "NUN_WORKERS": "2"})
+    shutil.copytree(original.data, copy.data, dirs_exist_ok=True)
+    with copy:
+        admin = (*CREDENTIALS, "--host", url(copy))
+        wait_until(lambda: " held " in nun_db(*admin, "jobs", "list").stdout, "the held job")
+        status = nun_db(*admin, "status")
+        assert (status.returncode, "nun-db declare moved" in status.stdout) == (1, True)
+        assert nun_db(*admin, "declare", "moved").returncode == 0
+        wait_until(lambda: nun_db(*admin, "status").returncode == 0, "a healthy status")
+        assert " held " not in nun_db(*admin, "jobs", "list").stdout

@@ -6,7 +6,7 @@ import errno
 import random
 from collections.abc import Callable
 from typing import Any
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -316,14 +316,13 @@ def test_an_original_shows_that_its_prefix_was_taken_until_it_is_free_again() ->
     assert (fleet.problem(ORIGINAL), counters.prefix_taken) == ("", False)
 
 
-def test_a_directory_without_ties_warns_once_and_needs_no_declaration() -> None:
+def test_a_directory_without_ties_and_jobs_needs_no_declaration() -> None:
     fleet = Fleet()
     fleet.deploy(ORIGINAL, s3=False)
     with capturedLogs() as events:
         directory(fleet)
         fleet.restart(COPY)
-    (warning,) = (formatEvent(event) for event in events if event["log_level"].name == "warn")
-    assert "runs its stored jobs" in warning
+    assert not [formatEvent(event) for event in events if event["log_level"].name == "warn"]
     assert fleet.problem(COPY) == ""
 
 
@@ -362,20 +361,6 @@ def test_a_node_that_has_joined_an_unsettled_copy_keeps_its_own_prefix() -> None
         fleet.do(place, "declare-directory copy")
     fleet.until_united(8, COPY)
     fleet.upload(8)
-
-
-def test_a_declared_copy_holds_its_jobs_even_if_it_restarts_before_it_is_primary(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    fleet = production(member)
-    hold_jobs = Mock()
-    monkeypatch.setattr("nuntwist.jobs.oversight.hold_jobs", hold_jobs)
-    fleet.copy(ORIGINAL, COPY, [8])
-    fleet.start(COPY)
-    fleet.do(COPY, "declare-directory copy")
-    assert not hold_jobs.called
-    fleet.restart(COPY, replicate_addresses=())
-    assert hold_jobs.called
 
 
 def test_a_member_that_is_declared_as_moved_beside_its_original_is_unsettled_again() -> None:
