@@ -256,6 +256,11 @@ class Snapshotter(NodePart):
             # A round saves the replacement before it removes this snapshot.
             self.make_due()
 
+    def start(self) -> None:
+        """Show in the bucket that this node is running."""
+        if self.bucket is not None:
+            self.bucket.start_heartbeat()
+
     def stop(self) -> None:
         """Abandon snapshots that wait for their writes to be committed."""
         self._commit_timeout = 0.0

@@ -140,7 +140,7 @@ def test_wrong_s3_settings_fail_the_start_with_one_sentence(
     assert status == 1
     (line,) = [line for line in (out + error).splitlines() if "s3://" in line]
     bucket = settings.get("NUN_S3_BUCKET", BUCKET)
-    assert f"s3://{bucket}/{prefix}/manifest cannot be read: {reason}" in line
+    assert f"s3://{bucket}/{prefix}/running cannot be read: {reason}" in line
     assert line.endswith(".")
     assert "Traceback" not in out + error
     assert "hush-hush" not in out + error
@@ -170,6 +170,40 @@ def test_a_missing_snapshot_object_fails_the_start_of_a_node_without_local_data(
         " a good copy with NUN_S3_READ_PREFIX." in node.log
     )
     assert "Traceback" not in node.log
+
+
+def test_a_new_node_starts_on_a_prefix_only_when_its_node_has_stopped(
+    s3: Seaweed, start: Start, prefix: str, tmp_path: Path
+) -> None:
+    settings = snapshot_settings(f"http://127.0.0.1:{s3.address[1]}", prefix)
+    production = start(variables=settings)
+    production.create("shop")
+    # This start is that of a node with data.
+    production.stop()
+    production.start()
+    wait_until(lambda: "running" in objects_under(s3.client, prefix), "the first heartbeat")
+    laptop = Process(tmp_path / "laptop", variables=settings)
+    with pytest.raises(AssertionError):
+        laptop.start()
+    assert f"Another node is running on s3://{BUCKET}/{prefix}: " in laptop.log
+    assert "Traceback" not in laptop.log
+    production.create("later")
+    assert production.stop() == 0
+    assert "running" not in objects_under(s3.client, prefix)
+    with laptop:
+        assert {"shop", "later"} <= set(databases(laptop))
+
+
+def test_a_node_can_be_stopped_while_it_waits_for_its_prefix(
+    s3: Seaweed, prefix: str, tmp_path: Path
+) -> None:
+    s3.client.put_object(Bucket=BUCKET, Key=f"{prefix}/running", Body=b"of a crashed node")
+    settings = snapshot_settings(f"http://127.0.0.1:{s3.address[1]}", prefix)
+    node = Process(tmp_path, variables=settings)
+    node.launch()
+    node.wait_for_start(lambda: "whether another node still runs" in node.log)
+    node.stop()
+    assert objects_under(s3.client, prefix) == {"running": b"of a crashed node"}
 
 
 # -- moving and coming back ------------------------------------------------------------------------

@@ -12,4 +12,5 @@ manifest lists are removed later.
 - ``inspect``: verifies these files without loading them.
 - ``s3``: copies these files to a bucket after each round of snapshots, and downloads them for a
   node that has lost its data directory.
+- ``heartbeat``: keeps a new node from taking the prefix of a node that is running.
 """

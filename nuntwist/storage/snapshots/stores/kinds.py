@@ -13,6 +13,7 @@ from nuntwist.interfaces import IStorage, IStorageKind
 from nuntwist.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.plugin_loading import find_plugin, starting
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.heartbeat import PrefixHeartbeat
 
 if TYPE_CHECKING:
     from nuntwist.storage.snapshots.stores.s3 import BucketCopy
@@ -55,16 +56,20 @@ def make_copy(setup: StorageSetup) -> BucketCopy:
     config = setup.config
     inflight = config.s3_max_inflight_requests
     retries = config.s3_retry
-    session = connect(config.s3_api_url, config.s3_key_id, config.s3_secret_key, inflight, retries)
+    # The heartbeat needs a connection beside those of the uploads.
+    pool_size = inflight + 1
+    session = connect(config.s3_api_url, config.s3_key_id, config.s3_secret_key, pool_size, retries)
     own = Prefix(session, config.s3_bucket, config.s3_prefix, retries)
     other = own
     if config.s3_read_prefix and config.s3_read_prefix != config.s3_prefix:
         other = Prefix(session, config.s3_bucket, config.s3_read_prefix, retries)
+    target = own if config.write_strategy == S3 else None
     return BucketCopy(
         setup.files,
         setup.is_new,
         source=other if config.read_strategy == S3 else None,
-        target=own if config.write_strategy == S3 else None,
+        target=target,
         inflight=inflight,
         may_be_copy=setup.may_be_copy,
+        heartbeat=None if target is None else PrefixHeartbeat(target),
     )

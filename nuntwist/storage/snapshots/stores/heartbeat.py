@@ -1,0 +1,134 @@
+"""Keeps a new node from taking the S3 prefix of a node that is running.
+
+A node rewrites the object ``PREFIX/running`` with random bytes, and deletes it when it stops. A new
+node watches that object before it downloads the snapshots. If the object changes, another node is
+running. If it stays the same, its writer has crashed. No clocks are compared.
+
+This is no lock: a node that has data never looks at the object, and the conditional writes of the
+manifest still decide which node owns the prefix (:mod:`nuntwist.storage.snapshots.stores.s3`).
+"""
+
+from __future__ import annotations
+
+import secrets
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from io import BytesIO
+from typing import TYPE_CHECKING, Final
+
+from twisted.logger import Logger
+
+from nuntwist.errors import StartError, StorageUnavailable
+
+if TYPE_CHECKING:
+    from nuntwist.storage.snapshots.stores.s3 import Prefix
+
+RUNNING: Final = "running"
+BEAT_SECONDS: Final = 10
+QUIET_SECONDS: Final = 3 * BEAT_SECONDS
+"""A node counts as dead when the object has not changed for this long."""
+POLL_SECONDS: Final = 1
+STOP_SECONDS: Final = 5
+"""How long a stopping node waits for the deletion of the object."""
+
+_logger = Logger()
+
+
+class PrefixHeartbeat:
+    """The object ``running`` of one prefix.
+
+    A thread of its own writes it, so that neither a long recovery nor a large upload makes the node
+    look dead.
+
+    :param sleep: blocks for a number of seconds.
+    """
+
+    def __init__(self, prefix: Prefix, sleep: Callable[[float], object] = time.sleep) -> None:
+        self._prefix = prefix
+        self._sleep = sleep
+        self._stopping = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    def claim(self) -> None:
+        """Wait until no other node runs on the prefix, and write the object. This blocks.
+
+        :raise StartError: if another node is running.
+        :raise StorageUnavailable: if the object cannot be read or written.
+        """
+        seen = self._wait_for_silence()
+        content = _new_content()
+        condition = {"IfNoneMatch": "*"} if seen is None else {"IfMatch": seen[1]}
+        try:
+            self._prefix.put(RUNNING, BytesIO(content), **condition)
+        except StorageUnavailable:
+            found = self._prefix.get(RUNNING)
+            if found is None or found == seen:
+                raise
+            # The request has succeeded if only its response was lost.
+            if found[0] != content:
+                raise self._in_use() from None
+
+    def _wait_for_silence(self) -> tuple[bytes, str] | None:
+        """Return the content and the ETag of an abandoned object; None if there is no object."""
+        seen = self._prefix.get(RUNNING)
+        if seen is None:
+            return None
+        _logger.warn(
+            "waiting up to {seconds} s to see whether another node still runs on {place}",
+            seconds=QUIET_SECONDS,
+            place=self._prefix.uri(),
+        )
+        for _ in range(QUIET_SECONDS // POLL_SECONDS):
+            self._sleep(POLL_SECONDS)
+            found = self._prefix.get(RUNNING)
+            if found is None:
+                return None
+            if found != seen:
+                raise self._in_use()
+        return seen
+
+    def _in_use(self) -> StartError:
+        return StartError(
+            f"Another node is running on {self._prefix.uri()}: give each node its own"
+            " NUN_S3_PREFIX, or stop that node if this one replaces it. For a copy of its data,"
+            " see docs/operations/staging.md."
+        )
+
+    def start(self, is_owner: Callable[[], bool]) -> None:
+        """Call :meth:`run` in a thread until :meth:`stop`, unless that thread runs already."""
+        if self._thread is None:
+            arguments = is_owner, self._stopping.wait
+            self._thread = threading.Thread(
+                target=self.run, args=arguments, name="heartbeat", daemon=True
+            )
+            self._thread.start()
+
+    def run(self, is_owner: Callable[[], bool], wait_for_stop: Callable[[float], bool]) -> None:
+        """Rewrite the object until the node stops, and then delete it.
+
+        A failed request is ignored, because the uploads report an outage.
+
+        :param is_owner: returns whether this node may write to the prefix.
+        :param wait_for_stop: blocks for up to a number of seconds; returns whether the node stops.
+        """
+        is_stopping = False
+        while not is_stopping:
+            if is_owner():
+                with suppress(StorageUnavailable):
+                    self._prefix.put(RUNNING, BytesIO(_new_content()))
+            is_stopping = wait_for_stop(BEAT_SECONDS)
+        if is_owner():
+            with suppress(StorageUnavailable):
+                self._prefix.remove([RUNNING])
+
+    def stop(self) -> None:
+        """End the thread, which deletes the object. This blocks for at most ``STOP_SECONDS``."""
+        self._stopping.set()
+        if self._thread is not None:
+            self._thread.join(STOP_SECONDS)
+
+
+def _new_content() -> bytes:
+    return secrets.token_hex(16).encode() + b"\n"

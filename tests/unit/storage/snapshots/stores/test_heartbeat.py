@@ -1,0 +1,176 @@
+"""A new node does not take the S3 prefix of a running one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from hashlib import sha256
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from nuntwist.errors import CorruptData, StartError, StorageUnavailable
+from nuntwist.storage.data_directory import MemoryFiles
+from nuntwist.storage.snapshots.stores.heartbeat import RUNNING, PrefixHeartbeat
+from nuntwist.storage.snapshots.stores.s3 import MANIFEST, BucketCopy
+from tests.support.memory_nodes.bucket import Bucket
+
+OTHER = b"of another node"
+
+
+class Place(Bucket):
+    """A prefix with conditional writes, and the time that a new node has waited.
+
+    :ivar events: what happens after a number of seconds.
+    :ivar around_put: runs each upload.
+    """
+
+    def __init__(self, **objects: bytes) -> None:
+        super().__init__(objects, "shop")
+        self.seconds = 0.0
+        self.events: dict[float, Callable[[], object]] = {}
+        self.around_put: Callable[[Callable[[], str]], str] = lambda put: put()
+
+    def get(self, name: str) -> tuple[bytes, str] | None:
+        content = self.objects.get(name)
+        return None if content is None else (content, sha256(content).hexdigest())
+
+    def put(self, name: str, file: Any, **condition: str) -> str:
+        def upload() -> str:
+            found = self.get(name)
+            holds = {"IfNoneMatch": "*"} if found is None else {"IfMatch": found[1]}
+            if condition and condition != holds:
+                raise StorageUnavailable("it was changed meanwhile")
+            return Bucket.put(self, name, file)
+
+        return self.around_put(upload)
+
+    def close(self) -> None:
+        pass
+
+    def sleep(self, seconds: float) -> None:
+        self.seconds += seconds
+        self.events.get(self.seconds, Mock())()
+
+    def node(self, is_new: bool = True, **options: Any) -> BucketCopy:
+        heartbeat = PrefixHeartbeat(self, self.sleep)
+        return BucketCopy(MemoryFiles(), is_new, self, self, heartbeat=heartbeat, **options)
+
+
+def test_a_new_node_takes_a_free_prefix_at_once_and_releases_it() -> None:
+    place = Place()
+    node = place.node()
+    node.open(empty=True)
+    assert (place.seconds, list(place.objects)) == (0, [RUNNING])
+    node.close()
+    assert place.objects == {}
+
+
+def test_a_new_node_refuses_the_prefix_of_a_running_one_and_changes_nothing() -> None:
+    place = Place(running=b"first")
+    place.events[29] = lambda: place.objects.update(running=OTHER)
+    node = place.node()
+    with pytest.raises(StartError, match="Another node is running on s3://bucket/shop"):
+        node.open(empty=True)
+    node.close()
+    assert (place.objects, place.history) == ({RUNNING: OTHER}, [])
+
+
+def test_the_successor_of_a_crashed_node_waits_for_thirty_seconds() -> None:
+    place = Place(running=OTHER)
+    PrefixHeartbeat(place, place.sleep).claim()
+    assert place.seconds == 30
+    assert place.objects[RUNNING] != OTHER
+
+
+def test_the_wait_ends_when_the_predecessor_stops() -> None:
+    place = Place(running=OTHER)
+    place.events[4] = place.objects.clear
+    PrefixHeartbeat(place, place.sleep).claim()
+    assert (place.seconds, list(place.objects)) == (4, [RUNNING])
+
+
+def test_an_outage_during_the_wait_is_not_taken_for_silence() -> None:
+    place = Place(running=OTHER)
+    failing = Mock(side_effect=StorageUnavailable("there is no connection"))
+    place.events[4] = lambda: setattr(place, "get", failing)
+    with pytest.raises(StartError, match="no connection"):
+        place.node().open(empty=True)
+    assert place.history == []
+
+
+@pytest.mark.parametrize("objects", [{}, {RUNNING: b"of a crashed node"}])
+def test_only_one_of_two_new_nodes_gets_the_prefix(objects: dict[str, bytes]) -> None:
+    place = Place(**objects)
+
+    def after_another_node(put: Callable[[], str]) -> str:
+        place.objects[RUNNING] = OTHER
+        return put()
+
+    place.around_put = after_another_node
+    with pytest.raises(StartError, match="Another node"):
+        PrefixHeartbeat(place, place.sleep).claim()
+
+
+def test_a_claim_survives_a_lost_response_but_not_a_refusal() -> None:
+    place = Place()
+    # The retry of a request whose response was lost finds the object changed.
+    place.around_put = lambda put: put() and put()
+    PrefixHeartbeat(place, place.sleep).claim()
+    place.around_put = Mock(side_effect=StorageUnavailable("access is denied"))
+    with pytest.raises(StorageUnavailable, match="denied"):
+        PrefixHeartbeat(place, place.sleep).claim()
+
+
+def test_a_failed_download_releases_the_prefix() -> None:
+    place = Place(manifest=b"damaged")
+    with pytest.raises(CorruptData):
+        place.node().open(empty=True)
+    assert list(place.objects) == [MANIFEST]
+
+
+@pytest.mark.parametrize(("is_new", "empty"), [(False, False), (False, True), (True, False)])
+def test_any_other_node_neither_waits_nor_writes_before_it_starts(
+    is_new: bool, empty: bool
+) -> None:
+    place = Place(running=OTHER)
+    node = place.node(is_new)
+    node.open(empty)
+    assert (place.seconds, place.history) == (0, [])
+    node.start_heartbeat()
+    node.close()
+    assert [list(objects) for objects in place.history] == [[RUNNING], []]
+
+
+@pytest.mark.parametrize("state", ["suspended", "in conflict", "declared", "may be a copy"])
+def test_a_node_leaves_the_object_alone_if_the_prefix_may_be_of_another(state: str) -> None:
+    place = Place(running=OTHER)
+    node = place.node(is_new=False, may_be_copy=state == "may be a copy")
+    node.open(empty=False)
+    if state == "suspended":
+        node.suspend("the data directory was copied")
+    elif state == "declared":
+        node.forget_manifests()
+    elif state == "in conflict":
+        place.objects[MANIFEST] = OTHER
+        with pytest.raises(StorageUnavailable):
+            node.find_lost()
+    node.start_heartbeat()
+    node.close()
+    assert place.history == []
+
+
+def test_the_object_changes_every_ten_seconds_also_after_a_failure() -> None:
+    place = Place()
+    failing = Mock(side_effect=StorageUnavailable("there is no connection"))
+    working = place.around_put
+    place.events[10] = lambda: setattr(place, "around_put", failing)
+    place.events[20] = lambda: setattr(place, "around_put", working)
+
+    def wait_for_stop(seconds: float) -> bool:
+        place.sleep(seconds)
+        return place.seconds > 30
+
+    PrefixHeartbeat(place).run(lambda: True, wait_for_stop)
+    *beats, last = place.history
+    assert (len({objects[RUNNING] for objects in beats}), last) == (3, {})
