@@ -13,13 +13,15 @@ RUN useradd --uid 3012 --user-group --no-create-home --home-dir /data --shell /u
 COPY --from=build /opt/nuntwist /opt/nuntwist
 # With addresses that others reach, a node without NUN_USER and NUN_PWD does not start.
 ENV PATH=/opt/nuntwist/bin:$PATH \
+    NUNTWIST_CONTAINER=yes \
     NUN_DBS_DIR=/data \
     NUN_WS_ADDR=0.0.0.0:3012 \
     NUN_HTTP_ADDR=0.0.0.0:3013 \
     NUN_TCP_ADDR=0.0.0.0:3014 \
     NUN_METRICS_ADDR=0.0.0.0:3015
 WORKDIR /data
-VOLUME /data
+# /data is no VOLUME, because each new container would get an empty one. Instead, NUNTWIST_CONTAINER
+# makes the node refuse to start unless a volume is mounted there.
 EXPOSE 3012 3013 3014 3015
 # The check uses a plain socket, because http.client would double its memory.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=1m --retries=3 \

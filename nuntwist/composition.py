@@ -14,6 +14,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.errors import ConfigError
 from nuntwist.interfaces import IOplog
 from nuntwist.server.service import DatabaseService
+from nuntwist.server.volume_check import VolumeCheck
 
 
 class NodeService(DatabaseService):
@@ -44,7 +45,7 @@ class NodeService(DatabaseService):
     ) -> None:
         _check_embedded_settings(config)
         super().__init__(config, reactor, plugins=plugins, oplog_factory=oplog_factory)
-        self.parts = [ApplicationPart(self), RulesDeployment(self)]
+        self.parts = [VolumeCheck(), ApplicationPart(self), RulesDeployment(self)]
 
 
 def _check_embedded_settings(config: NodeConfig) -> None:

@@ -22,6 +22,7 @@ from nuntwist.server.process_setup import (
 from nuntwist.server.resolver import resolve_in_own_threads
 from nuntwist.server.service import DatabaseService
 from nuntwist.server.service_parts import NodeSetup, ServicePart
+from nuntwist.server.volume_check import VolumeCheck
 
 STANDARD_ERROR: Final = 2
 
@@ -32,6 +33,7 @@ class NodeProgram(DatabaseService):
     def __init__(self, config: NodeConfig, reactor: Any = None, **extensions: Any) -> None:
         super().__init__(config, reactor, **extensions)
         self.parts = [
+            VolumeCheck(),
             ProcessTuning(self),
             SignalHandlers(self),
             ApplicationPart(self),

@@ -24,6 +24,7 @@ In reading order:
   ``resolver`` from delaying name resolution.
 - ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
 - ``copies`` keeps a node with a copied data directory from changing its original.
+- ``volume_check`` refuses a container that would lose the data.
 - ``memory_budget`` divides the memory of the machine among data, indexes and clients.
 - ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
 - ``backends`` creates the storage and the log; ``plugin_backends`` wraps those of a plugin.

@@ -6,6 +6,7 @@ the log before that index can be deleted. A *backup* is a portable archive that 
 Read in this order:
 
 - ``data_directory``  the data directory, and an in-memory substitute that can inject faults
+- ``volumes``         checks that a directory in a container is on a volume
 - ``oplog/``          the operation log
 - ``snapshots/``      when snapshots are taken, and where they are stored
 - ``recovery``        rebuilds the state at startup from the snapshots and the log

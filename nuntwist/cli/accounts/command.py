@@ -16,6 +16,7 @@ from nuntwist.cli.accounts.extra import require_extra, require_postgres_extra
 from nuntwist.cli.accounts.importing import import_users
 from nuntwist.cli.accounts.listing import list_accounts
 from nuntwist.cli.accounts.password import set_password
+from nuntwist.storage.volumes import require_volume
 
 
 @click.group(
@@ -41,6 +42,8 @@ def accounts(context: click.Context, app: str | None) -> None:
     require_extra()
     if postgres_location(os.environ):
         require_postgres_extra()
+    elif directory := os.environ.get("ACCOUNTS_DATA"):
+        require_volume(directory, "the accounts", os.environ)
     if MALLOC_VARIABLES.keys() - os.environ.keys():
         # Start this command again, so that glibc reads the variables.
         command = [sys.executable, *sys.orig_argv[1:]]

@@ -24,6 +24,7 @@ from nuntwist.programs.serve.accounts_supervisor import AccountsService
 from nuntwist.programs.serve.restore_request import RestoreRequest
 from nuntwist.server.service import DatabaseService
 from nuntwist.server.service_parts import ServicePart
+from nuntwist.server.volume_check import VolumeCheck
 
 RESTORE_CHECK_SECONDS: Final = 0.25
 
@@ -62,6 +63,7 @@ def served_parts(
 ) -> list[ServicePart]:
     """Return the parts with which every node of ``nun-db serve`` begins."""
     parts = [
+        VolumeCheck(plan.accounts_environment.get("ACCOUNTS_DATA", "")),
         ProcessTuning(service),
         signals,
         PortAdvice(service, "--port or PORT"),

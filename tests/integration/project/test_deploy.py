@@ -136,7 +136,9 @@ def of_the_image(pattern: str) -> str:
 def variables_of_image(ports: dict[str, int], data: Path) -> dict[str, str]:
     found = dict(word.split("=", 1) for word in of_the_image("ENV (.*)").split())
     assert found.pop("PATH").startswith("/opt/nuntwist/bin:")
-    assert found["NUN_DBS_DIR"] == of_the_image("VOLUME (.*)") == "/data"
+    # The directory of a test is no volume.
+    assert found.pop("NUNTWIST_CONTAINER") == "yes"
+    assert found["NUN_DBS_DIR"] == of_the_image("WORKDIR (.*)") == "/data"
     assert set(of_the_image("EXPOSE (.*)").split()) == set(PORTS)
     for port, free in ports.items():
         found = {k: v.replace(f"0.0.0.0:{port}", f"127.0.0.1:{free}") for k, v in found.items()}

@@ -14,6 +14,8 @@ COPY . .
 RUN chmod -R a+rX .
 # Whatever $PORT is, the node also listens on 127.0.0.1:3013, where `nun-db backup` looks for it.
 ENV NUN_DBS_DIR=/data NUN_HTTP_ADDR=127.0.0.1:3013
+# With this, a server refuses to start without a volume, even if a platform skips the entry point.
+ENV NUNTWIST_CONTAINER=yes
 EXPOSE 3013
 # The check uses a plain socket, because http.client would double its memory.
 HEALTHCHECK --interval=10s --start-period=5m CMD ["python", "-I", "-S", "-c", \
