@@ -32,11 +32,10 @@ def nodes(tmp_path: Path, settings: dict[str, str]) -> Iterator[Nodes]:
 
 @steadily(Nodes.forget)
 def test_nodes_started_one_after_another_form_one_replica_set(nodes: Nodes) -> None:
-    """The first node accepts writes at once, and none of them is lost when the others join."""
-    nodes.start(0)
+    """Two nodes accept writes, and none of them is lost when the third joins."""
+    nodes.start(0, 1)
     assert nodes.primary() == 0
     admin = nodes.admin(0, "create-db d t", "use-db d t", "set before 1")
-    nodes.start(1)
     nodes.wait_until_formed()
     nodes.start(2)
     set_in_time(admin, "meanwhile", 2)
@@ -182,6 +181,8 @@ def test_a_node_that_joins_late_gets_a_full_sync(nodes: Nodes) -> None:
 def test_a_joining_node_with_its_own_data_sets_that_data_aside(nodes: Nodes) -> None:
     """When two replica sets with data meet, the one that has run longer wins."""
     nodes.switch.refuse()
+    for process in nodes.processes:
+        process.variables["NUN_ELECTION_QUORUM"] = "auto"
     nodes.start(0, 2)
     wait_until(lambda: len(nodes.primaries()) == 2, "two lone primaries")
     nodes.admin(0, "create-db d t", "use-db d t", "set k first")

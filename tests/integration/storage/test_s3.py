@@ -36,9 +36,11 @@ from tests.support.processes.ports import free_ports
 from tests.support.servers.s3 import (
     BUCKET,
     KEY_ID,
+    NO_WAIT,
     SECRET,
     Seaweed,
     entries_of,
+    heartbeat_of,
     manifests,
     objects_under,
     put_many,
@@ -150,7 +152,7 @@ def test_a_missing_snapshot_object_fails_the_start_of_a_node_without_local_data(
     s3: Seaweed, start: Start, prefix: str
 ) -> None:
     url = f"http://127.0.0.1:{s3.address[1]}"
-    node = start(variables=snapshot_settings(url, prefix))
+    node = start(variables=snapshot_settings(url, prefix), setup=NO_WAIT)
     node.create("d")
     assert take(node) == "valid auth\n;empty"
     node.kill()
@@ -181,7 +183,7 @@ def test_a_new_node_starts_on_a_prefix_only_when_its_node_has_stopped(
     # This start is that of a node with data.
     production.stop()
     production.start()
-    wait_until(lambda: "running" in objects_under(s3.client, prefix), "the first heartbeat")
+    wait_until(lambda: heartbeat_of(s3.client, prefix), "the first heartbeat")
     laptop = Process(tmp_path / "laptop", variables=settings)
     with pytest.raises(AssertionError):
         laptop.start()
@@ -189,7 +191,7 @@ def test_a_new_node_starts_on_a_prefix_only_when_its_node_has_stopped(
     assert "Traceback" not in laptop.log
     production.create("later")
     assert production.stop() == 0
-    assert "running" not in objects_under(s3.client, prefix)
+    assert heartbeat_of(s3.client, prefix) is None
     with laptop:
         assert {"shop", "later"} <= set(databases(laptop))
 
@@ -203,7 +205,7 @@ def test_a_node_can_be_stopped_while_it_waits_for_its_prefix(
     node.launch()
     node.wait_for_start(lambda: "whether another node still runs" in node.log)
     node.stop()
-    assert objects_under(s3.client, prefix) == {"running": b"of a crashed node"}
+    assert heartbeat_of(s3.client, prefix) == b"of a crashed node"
 
 
 # -- moving and coming back ------------------------------------------------------------------------
@@ -231,7 +233,7 @@ def test_a_node_without_local_data_restores_everything_from_s3(
     first.kill()
     assert len(manifests(objects_under(s3.client, prefix))[1].parts) == 10
 
-    second = start(variables=settings)
+    second = start(variables=settings, setup=NO_WAIT)
     check_restored(second)
     assert "late" not in second.admin("use-db two tok", "keys")
     second.create("three")
@@ -442,7 +444,7 @@ def test_only_one_of_two_nodes_with_the_same_prefix_can_write_snapshots(
 ) -> None:
     url = f"http://127.0.0.1:{s3.address[1]}"
     settings = snapshot_settings(url, prefix, NUN_DECLUTTER_INTERVAL=NEVER)
-    nodes = [start(variables=settings) for _ in range(2)]
+    nodes = [start(variables=settings, setup=NO_WAIT) for _ in range(2)]
     for name, node in zip("ab", nodes, strict=True):
         node.create(name)
     responses = [""] * 2

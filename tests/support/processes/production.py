@@ -20,7 +20,7 @@ from tests.support.processes.harness import (
     wait_until,
 )
 from tests.support.processes.ports import free_ports
-from tests.support.servers.s3 import BUCKET, Seaweed, snapshot_settings
+from tests.support.servers.s3 import BUCKET, NO_WAIT, Seaweed, snapshot_settings
 
 
 class Production:
@@ -114,6 +114,7 @@ def lose_disks(*nodes: Process) -> None:
     for node in nodes:
         node.kill()
         shutil.rmtree(node.data)
+        node.setup = NO_WAIT
 
 
 def shell(node: Process, script: str, directory: Path | None = None) -> str:

@@ -17,6 +17,7 @@ from nuntwist.base.log_entry import INDEX, KEY, SET, VALUE, Epoch, LogEntry
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.storage.backups.format import ArchiveReader
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.heartbeat import RUNNING
 from nuntwist.storage.snapshots.stores.manifest import Snapshot, decode
 from nuntwist.storage.snapshots.stores.s3 import MANIFEST, BucketCopy, Prefix, connect
 from tests.support.memory_nodes.simulated_files import SimulatedFiles
@@ -30,6 +31,11 @@ START_LIMIT = 120.0
 seconds."""
 VOLUMES = 7
 """How many volumes (data files) SeaweedFS creates when a bucket receives its first object."""
+NO_WAIT = """
+from nuntwist.storage.snapshots.stores import heartbeat
+heartbeat.QUIET_SECONDS = 0
+"""
+"""The ``setup`` of a node that takes its prefix without waiting for a predecessor's heartbeat."""
 WEED = shutil.which("weed")
 
 
@@ -141,17 +147,26 @@ def snapshot_settings(url: str, prefix: str, **more: str) -> dict[str, str]:
 
 
 def objects_under(client: Any, prefix: str) -> dict[str, bytes]:
-    """Download all objects under a prefix, and return them by key without the prefix."""
+    """Download the objects under a prefix, except for the ever-changing heartbeats of nodes, and
+    return them by key without the prefix."""
     found: dict[str, bytes] = {}
     for page in client.get_paginator("list_objects_v2").paginate(
         Bucket=BUCKET, Prefix=prefix + "/"
     ):
         for one in page.get("Contents", ()):
+            if one["Key"].endswith(f"/{RUNNING}"):
+                continue
             # The node may delete an obsolete object between the listing and the download.
             with suppress(client.exceptions.NoSuchKey):
                 body = client.get_object(Bucket=BUCKET, Key=one["Key"])["Body"].read()
                 found[one["Key"][len(prefix) + 1 :]] = body
     return found
+
+
+def heartbeat_of(client: Any, prefix: str) -> bytes | None:
+    """Return the content of the object ``running`` of a prefix; None if there is none."""
+    found = Prefix(client, BUCKET, prefix).get(RUNNING)
+    return None if found is None else found[0]
 
 
 def manifests(found: dict[str, bytes]) -> dict[int, Snapshot]:
