@@ -26,6 +26,7 @@ from nuntwist.cli.serve.instance_settings import check_instance_settings
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.local_password import WELL_KNOWN
 from nuntwist.storage.data_directory import make_directory
+from nuntwist.storage.volumes import IN_CONTAINER
 
 MIN_PASSWORD: Final = 12
 """The minimum length of the admin's password on a port that other machines may reach."""
@@ -48,7 +49,7 @@ _UNSUPPORTED: Final = (
 @click.option(
     "--bind",
     metavar="HOST",
-    help="The address to listen on  [default: that of NUN_HTTP_ADDR for this port, or 0.0.0.0]",
+    help="The address to listen on  [default: 0.0.0.0; outside a container, that of NUN_HTTP_ADDR]",
 )
 def serve(folder: Path, name: str, port: int, bind: str | None) -> None:
     """Run the application in DIR in production, with its accounts, on one port.
@@ -96,6 +97,9 @@ def _how_to_build(folder: Path) -> str:
 def default_bind(given: Mapping[str, str], port: int) -> str:
     """Return the host to listen on without ``--bind``. An address that ``NUN_HTTP_ADDR`` gives to
     the port is kept, so that a node behind a proxy is not opened to the network."""
+    if given.get(IN_CONTAINER):
+        # The image adds a loopback address for backups. The platform decides what is published.
+        return "0.0.0.0"
     # The check of all settings reports an invalid one.
     with suppress(ValueError):
         for endpoint in parse_listeners(given.get("NUN_HTTP_ADDR", "")):

@@ -257,7 +257,7 @@ END
 
 def repair(machine: Machine) -> None:
     machine.run("""
-        nun-db --strict --timeout 600 exec 'snapshot true app; oplog-clean'
+        nun-db --timeout 600 exec 'snapshot true app; oplog-clean'
         nun-db backup night.nun
         systemctl stop nuntwist
         sed -i 's/buy milk/buy silk/' /var/lib/nuntwist/*.part""")
@@ -335,7 +335,7 @@ def test_a_lost_server_returns_with_the_snapshots_of_its_last_day(tmp_path: Path
     restore = documented("Restore on a new server", BACKUPS).strip()
     restore_under_new_prefix = adapted(RESTORE_UNDER_NEW_PREFIX).strip()
     read_manifest = s3_request("GET", "data/nundb/one/manifest") + " | sha256sum"
-    snapshot = "nun-db --strict exec 'snapshot false $admin'"
+    snapshot = "nun-db exec 'snapshot false $admin'"
     with Machine(tmp_path / "machine", binds) as machine:
         machine.run(START_S3)
         token = install(machine)

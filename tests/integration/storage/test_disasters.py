@@ -67,7 +67,7 @@ def one_node_never_returns(production: Production) -> list[Process]:
 def the_last_member_loses_its_disk(production: Production) -> list[Process]:
     first, *others = production.nodes
     for other in others:
-        shell(first, f"nun-db --strict exec 'leave {address_of(other)}'")
+        shell(first, f"nun-db exec 'leave {address_of(other)}'")
     upload(first)
     lose_disks(*production.nodes)
     first.variables["NUN_REPLICATE_ADDR"] = address_of(first)

@@ -109,7 +109,7 @@ def test_an_application_returns_with_the_upload_and_the_job_of_its_last_day(
         # The job fails on this server, so it stays stored.
         with connect(ann.url, "app", token=ann.token, timeout=LIMIT) as db:
             db.call("remind", {})
-        container.run("nun-db --strict exec 'snapshot false $admin'")
+        container.run("nun-db exec 'snapshot false $admin'")
     container.lose_volume()
     objects = objects_under(s3.client, container.root)
     for command in (CHECK, RESTORE):

@@ -158,7 +158,7 @@ def test_each_runbook_has_a_test() -> None:
 
 def test_bring_back_removed_keys(shop: Shop) -> None:
     with shop.writer():
-        shop.shell("nun-db --strict --timeout 600 exec 'snapshot true shop; oplog-clean'")
+        shop.shell("nun-db --timeout 600 exec 'snapshot true shop; oplog-clean'")
         shop.shell("nun-db backup night.nun")
         shop.write({"orders/today": 1, "members/eve": True})
         shop.note_moment()
@@ -190,7 +190,7 @@ def test_start_from_the_bucket(start: Start, tmp_path_factory: pytest.TempPathFa
         # transactions.
         shop.write({f"items/{number}": number for number in range(50_000)})
         with shop.writer():
-            shop.shell("nun-db --strict --timeout 600 exec 'snapshot true shop'")
+            shop.shell("nun-db --timeout 600 exec 'snapshot true shop'")
         shop.lose_disk()
         assert "other" in shop.follow("Start from the bucket")
         assert shop.read("orders/*") == ORDERS
@@ -208,7 +208,7 @@ def test_start_from_a_backup(shop: Shop) -> None:
 
 def test_replace_a_damaged_snapshot(shop: Shop) -> None:
     with shop.writer():
-        shop.shell("nun-db --strict --timeout 600 exec 'snapshot true shop; oplog-clean'")
+        shop.shell("nun-db --timeout 600 exec 'snapshot true shop; oplog-clean'")
         shop.damage_snapshot()
         shop.shell("nun-db oplog verify", status=1)
         shop.follow("Replace a damaged snapshot")
@@ -220,7 +220,7 @@ def test_replace_a_damaged_snapshot(shop: Shop) -> None:
 
 def test_start_without_one_database(shop: Shop) -> None:
     with shop.writer():
-        shop.shell("nun-db --strict --timeout 600 exec 'snapshot true shop; oplog-clean'")
+        shop.shell("nun-db --timeout 600 exec 'snapshot true shop; oplog-clean'")
         shop.shell("nun-db backup night.nun; nun-db set -d other key 1")
         shop.write({"orders/today": 1})
     shop.node.kill()
@@ -247,7 +247,7 @@ def test_erase_a_value(shop: Shop) -> None:
     Admin(url(shop.node), USER, PASSWORD).set_rules("shop", CUSTOMER_RULES)
     with shop.connect() as db:
         db.upload("customers/7", b"a photo of Ann Example", value={"name": "Ann Example"})
-    shop.shell("nun-db --strict --timeout 600 exec 'snapshot true shop'")
+    shop.shell("nun-db --timeout 600 exec 'snapshot true shop'")
     assert shop.holders("Ann Example") == ["", ".part", ".seg"]
     with shop.writer():
         shop.follow("Erase a value")

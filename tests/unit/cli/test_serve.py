@@ -74,6 +74,8 @@ def test_a_configured_listener_stays_unless_it_has_the_same_port(port: int, othe
 )
 def test_without_bind_the_configured_address_of_the_port_is_kept(setting: str, host: str) -> None:
     assert serve.default_bind({"NUN_HTTP_ADDR": setting}, 80) == host
+    in_container = {"NUN_HTTP_ADDR": setting, "NUNTWIST_CONTAINER": "yes"}
+    assert serve.default_bind(in_container, 80) == "0.0.0.0"
 
 
 def test_a_wildcard_address_is_reached_on_loopback() -> None:
