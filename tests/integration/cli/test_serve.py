@@ -395,6 +395,9 @@ def test_the_generated_image_serves_everything_on_one_port_and_restores_its_back
             run(*podman, "healthcheck", "run", "notes")
             run(*shell, backup)
         assert "Warning" not in log.read_text()
+        without_volume = (*podman, "run", "--rm", *options, "notes")
+        refused = subprocess.run(without_volume, capture_output=True, text=True, timeout=LIMIT)
+        assert (refused.returncode, "/data is not a volume" in refused.stderr) == (1, True)
 
         lost = volume.rename(tmp_path / "lost")
         shutil.copytree(lost / "backup", volume / "backup")

@@ -260,6 +260,7 @@ def test_a_replica_set_that_commits_slowly_is_not_treated_as_stalled() -> None:
 
 def test_by_default_writes_succeed_while_a_second_node_joins_and_then_need_both() -> None:
     nodes = QuietSet(2)
+    nodes.nodes[1].configure(replicate_addresses=(nodes.nodes[1].address,))
     nodes.start(1)
     nodes.until(nodes.primaries)
     assert nodes.ask(1, "create-db d tok", "use-db d tok", "set k 1")[-1] == "ok \n"

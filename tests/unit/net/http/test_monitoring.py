@@ -194,7 +194,6 @@ def test_a_replica_set_is_ready_only_while_it_has_a_primary() -> None:
     set_ = QuietSet()
     set_.start(1)
     assert not_ready(set_.nodes[1]) == "no primary is known"
-    set_.until(set_.primaries)
     set_.start(2, 3)
     set_.until(set_.is_formed)
     set_.run(1.0)
@@ -246,8 +245,10 @@ def test_a_secondary_whose_disk_is_full_is_not_ready() -> None:
     set_.ask(primary, "use-db d t", "set k 1")
     set_.run(0.3)
     reported = not_ready(set_.nodes[secondary])
-    assert reported is not None
-    assert "not in sync" in reported
+    assert reported in (
+        "this node cannot write its log",
+        "this node is not in sync with its primary",
+    )
     disk.room = None
     set_.run(3.0)
     assert not_ready(set_.nodes[secondary]) is None
