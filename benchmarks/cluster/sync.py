@@ -42,8 +42,7 @@ def run(bench: Bench) -> Iterator[Row]:
         nodes = [running.enter_context(bench.made_node(SETTINGS, False)) for _ in range(3)]
         primary, second, other = nodes
         sets.introduce(nodes)
-        primary.start(primary.listens)
-        second.start(second.listens)
+        sets.start([primary, second])
         _wait(primary, second)
         bench.say(f"full sync of {keys:,} keys")
         fill(bench, primary, keys)

@@ -41,6 +41,14 @@ def introduce(nodes: Sequence[Node]) -> None:
         node.set_variables({"NUN_REPLICATE_ADDR": addresses, "NUN_EXTERNAL_ADDR": node.address})
 
 
+def start(nodes: Sequence[Node]) -> None:
+    """Start new nodes, and create the database. The first one becomes the primary, as soon as a
+    majority runs."""
+    for node in nodes:
+        node.start(node.listens)
+    wait_until(nodes[0].responds, "the first primary")
+
+
 def follows(primary: Node, node: Node) -> bool:
     """Return whether ``node`` is a member of the replica set and has caught up with the primary.
 
@@ -86,13 +94,9 @@ def nodes(
         created = [
             running.enter_context(bench.made_node(variables, tree=tree)) for _ in range(count)
         ]
-        if count == 1:
-            created[0].start()
-        else:
+        if count > 1:
             introduce(created)
-            # The node that was started first becomes the primary, once a majority runs.
-            for node in created:
-                node.start(node.listens)
+        start(created)
         for node in created[1:]:
             wait_until(partial(follows, created[0], node), "a node to follow")
         yield created

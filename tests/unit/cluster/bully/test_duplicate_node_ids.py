@@ -9,7 +9,7 @@ from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
 from tests.simulation.node import SimulatedNode
 from tests.support.memory_nodes.simulated_files import SimulatedFiles
-from tests.support.memory_sets.quiet_set import QuietSet
+from tests.support.memory_sets.quiet_set import HEAD_START, QuietSet
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ def test_a_copy_of_a_running_member_is_refused(errors: list[str], they_meet: boo
     """If the copy cannot reach the original, the other members refuse the copy."""
     set_ = QuietSet(4)
     set_.start(1)
-    set_.until(set_.primaries)
+    set_.run(HEAD_START)
     set_.start(2, 3)
     set_.until(lambda: len(set_.nodes[1].member.peers.members) == 3)
     set_.run(1.0)

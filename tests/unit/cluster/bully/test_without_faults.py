@@ -155,7 +155,7 @@ def test_with_the_quorum_auto_the_first_node_serves_after_one_election_timeout()
 @pytest.mark.parametrize("seed", range(1, 6))
 @pytest.mark.many_cases
 def test_nodes_started_a_second_apart_keep_all_writes_of_the_first_node(seed: int) -> None:
-    set_ = QuietSet(seed=seed)
+    set_ = QuietSet(seed=seed, election_quorum="auto")
     set_.start(1)
     set_.run(ROUND + 0.01)
     set_.ask(1, "create-db d t")
