@@ -147,7 +147,8 @@ PLANS: Final[Mapping[str, Plan]] = {
     # Disks fill up or fail, together with network faults and stops.
     "full": Plan(faults=("disk-full", "disk-fails", "drop", "isolate", "stop")),
     # The nodes start for the first time in random order, while connections fail.
-    "starts": _STARTS,
+    # Each may create a replica set of its own.
+    "starts": replace(_STARTS, config=NodeConfig(write_concern="majority", election_quorum="auto")),
     # Five nodes start in random order while connections fail.
     "starts-five": replace(_STARTS, nodes=5, apart=(0.0, 1.0)),
     "members": Plan(spare=2, faults=(*USUAL_FAULTS, *CHANGES, *CHANGES)),

@@ -17,6 +17,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import SET, Epoch
+from nuntwist.config import NodeConfig
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.interfaces import Received
 from nuntwist.testing import HeapClock
@@ -262,7 +263,8 @@ def test_no_disk_is_destroyed_while_another_member_has_lost_its_data() -> None:
 
 
 def test_a_join_is_incomplete_while_the_new_node_forms_its_own_replica_set() -> None:
-    run = Run(1, Plan(spare=1))
+    config = NodeConfig(write_concern="majority", election_quorum="auto")
+    run = Run(1, Plan(spare=1, config=config))
     run._start_nodes()
     run.cluster.invariants.promises.set_id = run.cluster.nodes[0].set_id
     for node in run.cluster.nodes:
