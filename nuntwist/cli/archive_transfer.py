@@ -243,7 +243,7 @@ def send(
         pieces = iter(lambda: file.read(PIECE * AT_ONCE), b"")
         linked = _linked(node, names or held) if mode != "new" else []
         node, number = opened.enter_context(_begin(node, mode, names))
-        has_sent_keys = False
+        may_be_partly_applied = False
         try:
             if references.records:
                 # Send the head first, so that the node can refuse it before any object is copied.
@@ -252,21 +252,20 @@ def send(
                 lost = (files or FileRestore()).send(node, number, used)
                 blocks = with_records_first(references.head, file, used, lost)
                 pieces = _regrouped(islice(blocks, 1, None))
-            has_sent_keys = True
-            if is_merge:
+            # The node refuses a merge into a linked database before it writes anything.
+            may_be_partly_applied = is_merge and not linked
+            if may_be_partly_applied:
                 before_change()
             with progress("Sending", os.fstat(file.fileno()).st_size) as bar:
                 for data in pieces:
                     _send_pieces(node, number, data)
                     bar.update(len(data))
-            if not is_merge:
+            if not may_be_partly_applied:
                 before_change()
             done = _commit(node, number)
         except BaseException as error:
             node.drop(f"restore-drop {number}")
-            # A failed merge may be partly applied. The exception is a database that is linked to
-            # another deployment: the node refuses that merge before it writes anything.
-            if is_merge and has_sent_keys and isinstance(error, CliError) and not linked:
+            if may_be_partly_applied and isinstance(error, CliError):
                 reason = str(error).rstrip(".")
                 raise CliError(f"{reason}; some entries may have been applied.") from None
             raise

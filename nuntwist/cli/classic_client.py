@@ -28,7 +28,7 @@ import click
 from nuntwist.base.addresses import has_credentials
 from nuntwist.base.sockets import open_socket
 from nuntwist.cli.output import CliError
-from nuntwist.local_password import default_password
+from nuntwist.local_password import NoLocalPassword, default_password, password_file, read_password
 from nuntwist.protocol.classic.fixed_texts import INVALID_AUTH, NO_SUCH_RESTORE, VALID_AUTH
 
 if TYPE_CHECKING:
@@ -260,13 +260,35 @@ class RemoteNode:
         except OSError as error:
             raise CliError(f"Cannot reach {host}: {error.strerror or error}.") from None
 
+    @property
+    def login_advice(self) -> str:
+        """What to check after the node has refused the admin's credentials."""
+        if self.password != default_password(self.urls):
+            return "check NUN_USER and NUN_PWD"
+        try:
+            path = password_file()
+            read_password(path)
+        except NoLocalPassword as error:
+            return f"set NUN_USER and NUN_PWD; the local password was not tried, because {error}"
+        return (
+            f"set NUN_USER and NUN_PWD; the local password in {path} works only for nodes that this"
+            " user runs on this machine without credentials"
+        )
+
+    def refused_login(self) -> CommandRefused:
+        """Return the error for a refused ``auth``."""
+        # A given password may be that of an import's source, for which the advice is wrong.
+        is_default = self.password == default_password(self.urls)
+        advice = f": {self.login_advice}" if is_default else ""
+        return CommandRefused(f"{self.host} does not accept this user and password{advice}.")
+
     def send(self, commands: str) -> str:
         """Send commands as the admin; return the response without the reply to ``auth``."""
         login = self.login
         timeout = self.step_timeout
         response = self.post(f"{login};{commands}" if login else commands, timeout)
         if login and begins_with(response, INVALID_AUTH):
-            raise CommandRefused(f"{self.host} does not accept this user and password.")
+            raise self.refused_login()
         return response.removeprefix(LOGGED_IN) if login else response
 
     def expect(self, command: str, form: re.Pattern[str]) -> re.Match[str]:

@@ -64,8 +64,8 @@ def client_errors(verbose: bool = False) -> Iterator[None]:
     try:
         yield
     except client.Unauthorized as error:
-        what = "the token" if context.params.get("token") else "NUN_USER and NUN_PWD"
-        raise CliError(sentence(f"the login is refused ({error}): check {what}")) from None
+        advice = "check the token" if context.params.get("token") else context.obj.login_advice
+        raise CliError(sentence(f"the login is refused ({error}): {advice}")) from None
     except client.NuntwistError as error:
         raise CliError(sentence(error)) from None
     finally:

@@ -80,7 +80,7 @@ class ReplacedData:
     def keep(self, node: RemoteNode, names: Iterable[str], options: Sequence[str]) -> None:
         """Keep those of the named databases that exist, or raise CliError.
 
-        :param options: what ``restore --force`` needs besides to bring back all that is replaced.
+        :param options: those with which ``restore`` brings back all that is replaced.
         """
         if existing := replaced_databases(node, names, options):
             self.keep_in(bucket_of(node) or _local_place(), node, existing, options)
@@ -95,7 +95,7 @@ class ReplacedData:
         with keeping():
             folder = self.new_folder(place)
             archive = f"{folder}/{ARCHIVE}"
-            restore = ["restore", "--force", *options, *write_copy(node, names, archive), archive]
+            restore = ["restore", *options, *write_copy(node, names, archive), archive]
             self.add_instructions(folder, [*_connection_options(), *restore])
 
     def new_folder(self, place: str) -> str:
@@ -126,17 +126,18 @@ class ReplacedData:
         ]
 
 
-def options_to_undo(mode: str) -> list[str]:
-    """Return the options with which ``restore --force`` undoes a restore. Credentials and rules
-    that the restore leaves alone must stay current then too.
+def options_to_undo(mode: str, patterns: Sequence[str] = ()) -> list[str]:
+    """Return the options with which ``restore`` brings back what a restore has replaced. Whatever
+    that restore leaves alone, such as credentials, rules or other keys, must stay current then too.
 
     :param mode: a key of :data:`nuntwist.storage.backups.restore.MODES`.
+    :param patterns: those of ``--pattern``.
     """
     if mode == "merge":
-        # This is a merge of the keys that match a pattern, and those are never internal ones.
-        return []
+        return ["--merge", *(f"--pattern={pattern}" for pattern in patterns)]
     credentials = [] if "-data" in mode else ["--with-credentials"]
-    return credentials if mode.endswith("-keep-rules") else [*credentials, "--with-rules"]
+    rules = [] if mode.endswith("-keep-rules") else ["--with-rules"]
+    return ["--merge" if mode.startswith("merge") else "--force", *credentials, *rules]
 
 
 @contextmanager

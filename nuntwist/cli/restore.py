@@ -46,7 +46,7 @@ from nuntwist.cli.replaced import (
     stopped_node,
 )
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
-from nuntwist.database.ranges import Ranges, matched_by, union
+from nuntwist.database.ranges import matched_by, union
 from nuntwist.errors import counted
 from nuntwist.storage.backups.references import References
 from nuntwist.storage.backups.selection import RestoreSelection
@@ -62,18 +62,17 @@ _NOT_FOR_CHECK: Final = (
     "merge",
     "new_name",
     "missing",
-    "ranges",
+    "patterns",
     "with_credentials",
     "with_rules",
     "allow_missing_files",
 )
 
 
-def _ranges(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]) -> Ranges | None:
+def _patterns(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]) -> list[str]:
     if not all(map(_PATTERN.fullmatch, patterns)):
         raise click.BadParameter("give a key, or a prefix and *, that does not begin with $")
-    found = [part for pattern in patterns for part in matched_by(pattern.encode())]
-    return union(found) if patterns else None
+    return list(patterns)
 
 
 @click.command()
@@ -91,9 +90,9 @@ def _ranges(_: click.Context, option: click.Parameter, patterns: tuple[str, ...]
 @click.option("--missing", is_flag=True, help="With --merge: only the keys that do not exist now")
 @click.option(
     "--pattern",
-    "ranges",
+    "patterns",
     multiple=True,
-    callback=_ranges,
+    callback=_patterns,
     help="With --merge or --as: only this key, or this prefix and *; may be given several times",
 )
 @click.option(
@@ -117,7 +116,7 @@ def restore(
     merge: bool,
     discard: bool,
     missing: bool,
-    ranges: Ranges | None,
+    patterns: list[str],
     with_credentials: bool,
     with_rules: bool,
     folder: str | None,
@@ -149,7 +148,7 @@ def restore(
         mode = _restore_mode(
             mode,
             missing=missing,
-            has_pattern=ranges is not None,
+            has_pattern=bool(patterns),
             with_credentials=with_credentials,
             with_rules=with_rules,
         )
@@ -164,8 +163,8 @@ def restore(
         transfer = _Transfer(archive, contents, names, mode, files, replaced, discard)
         if offline:
             transfer.into_stopped_node()
-        elif new_name or ranges or missing:
-            transfer.send_selection(node, ranges, new_name)
+        elif new_name or patterns or missing:
+            transfer.send_selection(node, patterns, new_name)
         else:
             transfer.send_all(node)
 
@@ -192,7 +191,7 @@ class _Transfer:
 
     def send_all(self, node: RemoteNode) -> None:
         """Restore whole databases into a running node."""
-        self._keep(node, self._restored)
+        self._keep(node, self._restored, options_to_undo(self.mode))
         self._send(node, self.archive, self._restored, self.names)
 
     def into_stopped_node(self) -> None:
@@ -200,18 +199,19 @@ class _Transfer:
         size = check_disk_space(sum(self.contents.stored_bytes[name] for name in self._restored))
         if not self.discard:
             with stopped_node(self._restored) as node:
-                self._keep(node, self._restored, "--offline")
+                self._keep(node, self._restored, [*options_to_undo(self.mode), "--offline"])
             require_space_beside_copy(data_directory(), size)
         with restoring_node(self._restored) as node:
             self._send(node, self.archive, self._restored, self.names)
 
-    def send_selection(self, node: RemoteNode, ranges: Ranges | None, new_name: str | None) -> None:
+    def send_selection(self, node: RemoteNode, patterns: list[str], new_name: str | None) -> None:
         """Restore some keys, or one database under another name, into a running node."""
         head = self.contents.head
         assert head is not None
+        matched = [part for pattern in patterns for part in matched_by(pattern.encode())]
         selection = RestoreSelection(
             names=[name.encode() for name in self._restored],
-            ranges=ranges,
+            ranges=union(matched) if patterns else None,
             new_name=None if new_name is None else new_name.encode(),
         )
         names = self._restored if new_name is None else [new_name]
@@ -222,19 +222,19 @@ class _Transfer:
             )
         with tempfile.TemporaryFile(dir=scratch_directory()) as file:
             with interruptible(INTERRUPTED), file_errors("a temporary file"):
-                if ranges is not None and selection.is_empty(head, self.archive):
+                if patterns and selection.is_empty(head, self.archive):
                     raise CliError(_NO_MATCH)
                 file.writelines(selection.archive(head, self.archive))
                 file.seek(0)
-            self._keep(node, names)
+            self._keep(node, names, options_to_undo(self.mode, patterns))
             self._send(node, file, names, [])
         if new_name is not None:
             name = shown(new_name)
             say(f"Only the admin can open {name}: it has no token, users, rules or links.")
 
-    def _keep(self, node: RemoteNode, names: list[str], *options: str) -> None:
+    def _keep(self, node: RemoteNode, names: list[str], options: list[str]) -> None:
         if not self.discard and self.mode not in ("new", "missing"):
-            self.replaced.keep(node, names, [*options_to_undo(self.mode), *options])
+            self.replaced.keep(node, names, options)
 
     def _send(self, node: RemoteNode, file: IO[bytes], held: list[str], names: list[str]) -> None:
         confirm = self.replaced.confirm
@@ -270,7 +270,7 @@ def _restore_mode(
     """
     if mode != "merge":
         refuse_unused("without --merge", "missing")
-        refuse_unused("without --merge or --as", "ranges")
+        refuse_unused("without --merge or --as", "patterns")
     if mode == "new":
         refuse_unused("without --force or --merge", "with_credentials", "with_rules")
         return mode

@@ -100,7 +100,7 @@ def _explain(error: CliError, database: str) -> str:
     """Return what a failed call means for the account, and what the operator can do."""
     status = error.code if isinstance(error, CommandRefused) else None
     if status == HTTPStatus.UNAUTHORIZED:
-        return "The login is refused: check NUN_USER and NUN_PWD."
+        return f"The login is refused: {_node().login_advice}."
     if status is None or status >= HTTPStatus.BAD_GATEWAY:
         return f"{error} {_OUTCOME_UNKNOWN} Check the node and NUN_URL, {_REMEDY}"
     call = f"the call of delete_account in {printable(database)}"

@@ -8,12 +8,14 @@ import os
 import signal
 import socket
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import nuntwist.client.asyncio
 from nuntwist.client import Admin, connect
+from nuntwist.local_password import ensure_password
 from tests.support.inputs.jwts import encode_jwt
 from tests.support.memory_nodes.signed_tokens import SECRET
 from tests.support.processes.command_line import nun_db, url
@@ -115,6 +117,17 @@ def test_the_command_line_and_the_admin_clients_find_the_password(node: Process)
     Admin(url(node)).create_database("found", "t")
     assert "found" in asyncio.run(nuntwist.client.asyncio.Admin([url(node)]).databases())
     assert "found" in nun_db("--host", url(node), "dbs", **NO_CREDENTIALS).stdout
+
+
+@pytest.mark.parametrize("command", [["dbs"], ["status"], ["exec", "ping"], ["backup", "-"]])
+def test_a_refused_command_says_what_is_wrong_with_the_local_password(
+    node: Process, tmp_path: Path, command: list[str]
+) -> None:
+    run = partial(nun_db, "--host", url(node), *command, XDG_CONFIG_HOME=str(tmp_path))
+    file = tmp_path / "nuntwist/password"
+    assert f"not tried, because {file} cannot be read" in run(**NO_CREDENTIALS).stderr
+    ensure_password(file)
+    assert f"the local password in {file} works only for" in run(**NO_CREDENTIALS).stderr
 
 
 def test_the_ready_line_names_each_address_and_how_to_open_it(node: Process) -> None:

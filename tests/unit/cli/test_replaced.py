@@ -128,6 +128,29 @@ def test_credentials_and_rules_are_kept_without_any_key(run: Run, place: Path, o
     assert instructions(run(*A, "restore", "--force", "-d", "d", option, "x").out)
 
 
+@pytest.mark.parametrize(
+    ("options", "other"), [([], "before"), (["--pattern", "order"], "after")], ids=["all", "one"]
+)
+def test_the_way_back_from_a_merge_keeps_later_writes_to_other_keys(
+    run: Run, node: MemoryNode, place: Path, options: list[str], other: str
+) -> None:
+    node.post("use-db e t; set other before")
+    output = run(*A, "restore", "--merge", *options, "x").out
+    node.post("use-db e t; set other after; set later 1")
+    get_back(run, output)
+    assert order(node) == "new"
+    assert node.post("use-db e t; get other; get later") == f"empty;value {other}\n;value 1\n"
+
+
+def test_a_merge_that_is_refused_for_a_linked_database_keeps_nothing(
+    run: Run, node: MemoryNode, place: Path
+) -> None:
+    node.admin("link-db e ws://other peer secret").close()
+    outcome = run(*A, "restore", "--merge", "-d", "e", "x")
+    is_refused(outcome, "is linked")
+    assert list(place.iterdir()) == []
+
+
 def test_the_keys_of_the_admin_database_are_kept(run: Run, node: MemoryNode, place: Path) -> None:
     node.post("use-db $admin nun-pwd; set own v")
     get_back(run, run(*A, "restore", "--force", "-d", "$admin", "x").out)

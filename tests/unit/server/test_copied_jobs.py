@@ -109,6 +109,15 @@ def test_a_copy_holds_only_the_copied_jobs_until_it_is_declared_as_moved(
     assert shop.problem(COPY) == ""
 
 
+def test_a_move_can_be_declared_although_no_job_is_held() -> None:
+    shop = Shop()
+    without_ties(shop)
+    shop.move_files(ORIGINAL, COPY).start()
+    shop.run(2.0)
+    assert "nothing to declare" in shop.ask(COPY, "declare-directory copy")[0]
+    shop.do(COPY, "declare-directory moved")
+
+
 @each_original
 def test_a_declared_copy_keeps_the_copied_jobs_held(deploy: Callable[[Shop], None]) -> None:
     shop = started_copy(deploy)

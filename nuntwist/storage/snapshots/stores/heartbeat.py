@@ -13,17 +13,14 @@ from __future__ import annotations
 import secrets
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from io import BytesIO
-from typing import TYPE_CHECKING, Final
+from typing import BinaryIO, Final, Protocol
 
 from twisted.logger import Logger
 
 from nuntwist.errors import StartError, StorageUnavailable
-
-if TYPE_CHECKING:
-    from nuntwist.storage.snapshots.stores.s3 import Prefix
 
 RUNNING: Final = "running"
 BEAT_SECONDS: Final = 10
@@ -34,6 +31,22 @@ STOP_SECONDS: Final = 5
 """How long a stopping node waits for the deletion of the object."""
 
 _logger = Logger()
+
+
+class Prefix(Protocol):
+    """The requests that the heartbeat makes to the objects of an S3 prefix."""
+
+    def uri(self) -> str:
+        """Return the URI of the prefix."""
+
+    def get(self, name: str) -> tuple[bytes, str] | None:
+        """Return the content and the ETag of an object; None if it does not exist."""
+
+    def put(self, name: str, file: BinaryIO, **condition: str) -> str:
+        """Write an object, and return its ETag."""
+
+    def remove(self, names: Sequence[str]) -> None:
+        """Delete objects."""
 
 
 class PrefixHeartbeat:
