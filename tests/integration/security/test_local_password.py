@@ -16,6 +16,7 @@ import pytest
 import nuntwist.client.asyncio
 from nuntwist.client import Admin, connect
 from nuntwist.local_password import ensure_password
+from tests.support.inputs.certificates import Authority
 from tests.support.inputs.jwts import encode_jwt
 from tests.support.memory_nodes.signed_tokens import SECRET
 from tests.support.processes.command_line import nun_db, url
@@ -134,10 +135,20 @@ def test_the_ready_line_names_each_address_and_how_to_open_it(node: Process) -> 
     tcp, websocket, web = (node.address(what)[1] for what in ("TCP", "WebSocket", "HTTP"))
     assert (
         f"is ready: TCP on 127.0.0.1:{tcp}, WebSocket on 127.0.0.1:{websocket}, HTTP on"
-        f" 127.0.0.1:{web}; to open a port to other machines, set NUN_USER and NUN_PWD, and then"
-        f" NUN_TCP_ADDR=0.0.0.0:{tcp} or NUN_WS_ADDR=0.0.0.0:{websocket} or"
+        f" 127.0.0.1:{web}; to open a port to other machines, set NUN_USER and a random NUN_PWD,"
+        f" and then NUN_TCP_ADDR=0.0.0.0:{tcp} or NUN_WS_ADDR=0.0.0.0:{websocket} or"
         f" NUN_HTTP_ADDR=0.0.0.0:{web} "
     ) in node.log
+
+
+def test_the_ready_line_advises_no_plain_port_beside_tls_or_a_proxy(tmp_path: Path) -> None:
+    key, certificate = Authority(tmp_path).issue(tmp_path / "node")
+    secure = f"127.0.0.1:0,ssl:0:interface=127.0.0.1:privateKey={key}:certKey={certificate}"
+    with Process(tmp_path, variables={"NUN_HTTP_ADDR": secure}) as node:
+        assert " with TLS; to open a port to other machines, set NUN_TCP_ADDR=" in node.log
+        assert "NUN_HTTP_ADDR" not in node.log
+    with Process(tmp_path, variables={"NUN_TRUSTED_PROXIES": "127.0.0.1"}) as node:
+        assert "to open a port" not in node.log
 
 
 def test_without_a_usable_home_the_node_serves_tokens_and_has_no_admin(tmp_path: Path) -> None:

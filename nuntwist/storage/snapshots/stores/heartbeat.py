@@ -1,11 +1,12 @@
 """Keeps a new node from taking the S3 prefix of a node that is running.
 
-A node rewrites the object ``PREFIX/running`` with random bytes, and deletes it when it stops. A new
-node watches that object before it downloads the snapshots. If the object changes, another node is
-running. If it stays the same, its writer has crashed. No clocks are compared.
+A node rewrites the object ``PREFIX/running`` with its id and random bytes, and deletes it when it
+stops. A new node watches that object before it downloads the snapshots. If the object changes,
+another node is running. If it stays the same, its writer has crashed. No clocks are compared.
 
-This is no lock: a node that has data never looks at the object, and the conditional writes of the
-manifest still decide which node owns the prefix (:mod:`nuntwist.storage.snapshots.stores.s3`).
+This is no lock: the conditional writes of the manifest still decide which node owns the prefix
+(:mod:`nuntwist.storage.snapshots.stores.s3`). So a node that has data looks at the object only
+while the prefix has no manifest.
 """
 
 from __future__ import annotations
@@ -58,8 +59,11 @@ class PrefixHeartbeat:
     :param sleep: blocks for a number of seconds.
     """
 
-    def __init__(self, prefix: Prefix, sleep: Callable[[float], object] = time.sleep) -> None:
+    def __init__(
+        self, prefix: Prefix, sleep: Callable[[float], object] = time.sleep, node_id: int = 0
+    ) -> None:
         self._prefix = prefix
+        self._own_id = b"%016x" % node_id
         self._sleep = sleep
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
@@ -70,8 +74,8 @@ class PrefixHeartbeat:
         :raise StartError: if another node is running.
         :raise StorageUnavailable: if the object cannot be read or written.
         """
-        seen = self._wait_for_silence()
-        content = _new_content()
+        seen = self._wait_for_silence(self._prefix.get(RUNNING))
+        content = self._new_content()
         condition = {"IfNoneMatch": "*"} if seen is None else {"IfMatch": seen[1]}
         try:
             self._prefix.put(RUNNING, BytesIO(content), **condition)
@@ -83,9 +87,15 @@ class PrefixHeartbeat:
             if found[0] != content:
                 raise self._in_use() from None
 
-    def _wait_for_silence(self) -> tuple[bytes, str] | None:
-        """Return the content and the ETag of an abandoned object; None if there is no object."""
+    def require_no_other_node(self) -> None:
+        """Like :meth:`claim`, but write nothing, and do not wait after a crash of this node."""
         seen = self._prefix.get(RUNNING)
+        if seen is not None and not seen[0].startswith(self._own_id):
+            self._wait_for_silence(seen)
+
+    def _wait_for_silence(self, seen: tuple[bytes, str] | None) -> tuple[bytes, str] | None:
+        """Watch the object, given its content and ETag. Return these if it is abandoned, or None if
+        there is no object."""
         if seen is None:
             return None
         _logger.warn(
@@ -130,7 +140,7 @@ class PrefixHeartbeat:
         while not is_stopping:
             if is_owner():
                 with suppress(StorageUnavailable):
-                    self._prefix.put(RUNNING, BytesIO(_new_content()))
+                    self._prefix.put(RUNNING, BytesIO(self._new_content()))
             is_stopping = wait_for_stop(BEAT_SECONDS)
         if is_owner():
             with suppress(StorageUnavailable):
@@ -142,6 +152,5 @@ class PrefixHeartbeat:
         if self._thread is not None:
             self._thread.join(STOP_SECONDS)
 
-
-def _new_content() -> bytes:
-    return secrets.token_hex(16).encode() + b"\n"
+    def _new_content(self) -> bytes:
+        return self._own_id + secrets.token_hex(8).encode() + b"\n"

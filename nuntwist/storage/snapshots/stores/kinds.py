@@ -71,5 +71,5 @@ def make_copy(setup: StorageSetup) -> BucketCopy:
         target=target,
         inflight=inflight,
         may_be_copy=setup.may_be_copy,
-        heartbeat=None if target is None else PrefixHeartbeat(target),
+        heartbeat=None if target is None else PrefixHeartbeat(target, node_id=setup.node_id),
     )

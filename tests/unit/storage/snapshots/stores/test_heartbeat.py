@@ -130,16 +130,24 @@ def test_a_failed_download_releases_the_prefix() -> None:
 
 
 @pytest.mark.parametrize(("is_new", "empty"), [(False, False), (False, True), (True, False)])
-def test_any_other_node_neither_waits_nor_writes_before_it_starts(
-    is_new: bool, empty: bool
-) -> None:
-    place = Place(running=OTHER)
+def test_a_node_with_a_disk_does_not_wait_after_its_own_crash(is_new: bool, empty: bool) -> None:
+    place = Place(running=b"%016x of its last run" % 0)
     node = place.node(is_new)
     node.open(empty)
     assert (place.seconds, place.history) == (0, [])
     node.start_heartbeat()
     node.close()
     assert [list(objects) for objects in place.history] == [[RUNNING], []]
+
+
+def test_a_node_with_other_data_refuses_a_live_prefix_that_has_no_snapshots_yet() -> None:
+    place = Place(running=b"first")
+    place.events[9] = lambda: place.objects.update(running=OTHER)
+    node = place.node(is_new=False)
+    with pytest.raises(StartError, match="Another node is running"):
+        node.open(empty=False)
+    node.close()
+    assert (place.objects, place.history) == ({RUNNING: OTHER}, [])
 
 
 @pytest.mark.parametrize("state", ["suspended", "in conflict", "declared", "may be a copy"])
