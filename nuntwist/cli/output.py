@@ -99,6 +99,10 @@ def progress(label: str, length: int, step: int = 1) -> Any:
     )
 
 
+class Interrupted(CliError):
+    """The user has ended the command with Ctrl-C or SIGTERM."""
+
+
 @contextlib.contextmanager
 def interruptible(sentence: str) -> Iterator[None]:
     """Turn Ctrl-C and SIGTERM into a CliError, after the ``with`` block has cleaned up. In a
@@ -111,7 +115,7 @@ def interruptible(sentence: str) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        raise CliError(sentence) from None
+        raise Interrupted(sentence) from None
 
 
 def printable(text: str) -> str:

@@ -33,11 +33,12 @@ from nuntwist.cli.offline_restore import (
     private_node,
     recover_from_interruption,
 )
-from nuntwist.cli.output import CliError, interruptible, printable, say
+from nuntwist.cli.output import CliError, Interrupted, interruptible, printable, say
 from nuntwist.database.database import CONNECTIONS_KEY, RESTORED, RULES_KEY
 from nuntwist.errors import NodeError
 from nuntwist.storage.backups.credentials import is_credential
 from nuntwist.storage.data_directory import make_directory, sync_directory
+from nuntwist.storage.volumes import require_volume
 
 ARCHIVE: Final = "data.nun"
 _ADMIN: Final = "$admin"
@@ -82,8 +83,15 @@ class ReplacedData:
 
         :param options: those with which ``restore`` brings back all that is replaced.
         """
-        if existing := replaced_databases(node, names, options):
-            self.keep_in(bucket_of(node) or _local_place(), node, existing, options)
+        existing = replaced_databases(node, names, options)
+        if not existing:
+            return
+        place = bucket_of(node)
+        if place is None:
+            place = _local_place()
+            with keeping():
+                require_volume(place, "the copy", os.environ)
+        self.keep_in(place, node, existing, options)
 
     def keep_in(
         self, place: str, node: RemoteNode, names: Sequence[str], options: Sequence[str]
@@ -146,6 +154,8 @@ def keeping() -> Iterator[None]:
     with interruptible(INTERRUPTED):
         try:
             yield
+        except Interrupted:
+            raise
         except (NodeError, OSError) as error:
             raise _refusal(str(error)) from None
 

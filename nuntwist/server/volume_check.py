@@ -22,7 +22,8 @@ class VolumeCheck(ServicePart):
     def prepare(self, setup: NodeSetup) -> None:
         config = setup.resolved_config
         has_remote_snapshots = config.write_strategy != "disk"
-        if not (config.oplog_url or config.replicate_addresses or has_remote_snapshots):
+        has_other_members = bool({*config.replicate_addresses} - {config.node_address})
+        if not (config.oplog_url or has_other_members or has_remote_snapshots):
             require_volume(config.dbs_dir, "all data", os.environ)
         if self._accounts_directory:
             require_volume(self._accounts_directory, "the accounts", os.environ)

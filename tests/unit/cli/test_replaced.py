@@ -13,6 +13,7 @@ import pytest
 
 from nuntwist.cli import offline_restore, replaced
 from nuntwist.cli.files.backup_folder import BackupFolder
+from nuntwist.cli.output import interruptible
 from nuntwist.files.stores import NoRoom
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
@@ -149,6 +150,26 @@ def test_a_merge_that_is_refused_for_a_linked_database_keeps_nothing(
     outcome = run(*A, "restore", "--merge", "-d", "e", "x")
     is_refused(outcome, "is linked")
     assert list(place.iterdir()) == []
+
+
+def test_a_container_without_a_volume_cannot_keep_the_copy(
+    run: Run, node: MemoryNode, place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nuntwist.storage.volumes._is_on_volume", lambda _: False)
+    is_refused(run(*A, "restore", "--force", "x", NUNTWIST_CONTAINER="yes"), "is not a volume")
+    assert order(node) == "new"
+
+
+def test_an_interrupted_copy_does_not_advise_discarding_the_data(
+    run: Run, node: MemoryNode, place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write_copy(*_: object) -> None:
+        with interruptible("Interrupted."):
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr("nuntwist.cli.replaced.write_copy", write_copy)
+    assert run(*A, "restore", "--force", "x").err == "Interrupted.\n"
+    assert (order(node), list(place.iterdir())) == ("new", [])
 
 
 def test_the_keys_of_the_admin_database_are_kept(run: Run, node: MemoryNode, place: Path) -> None:

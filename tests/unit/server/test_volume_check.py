@@ -52,13 +52,18 @@ def test_a_single_node_needs_a_volume(settings: dict[str, Any]) -> None:
         {"dbs_dir": "/my volume"},
         {"dbs_dir": "/my volume/not/created/yet"},
         {"oplog_url": "nats://127.0.0.1:4222"},
-        {"replicate_addresses": ("127.0.0.1:3014",)},
+        {"replicate_addresses": ("one:3014", "two:3014")},
         {"storage_strategy": "plugin"},
         S3,
     ],
 )
 def test_a_node_starts_if_its_data_is_kept(settings: dict[str, Any]) -> None:
     check(**settings)
+
+
+def test_a_replica_set_of_one_needs_a_volume() -> None:
+    with pytest.raises(StartError, match="is not a volume"):
+        check(external_address="one:3014", replicate_addresses=("one:3014",))
 
 
 def test_a_link_to_a_volume_is_followed(tmp_path: Path) -> None:
