@@ -111,6 +111,13 @@ def _no_real_network(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyP
         monkeypatch.setattr(socket.socket, name, refuse)
 
 
+@pytest.fixture(autouse=True)
+def _no_local_password(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hide the local password of earlier tests from the clients of in-memory nodes."""
+    if not request.node.get_closest_marker("integration"):
+        monkeypatch.setenv("XDG_CONFIG_HOME", os.devnull)
+
+
 @pytest.fixture(autouse=True, scope="session")
 def _own_state_directory(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Keep the copies that restores make out of the developer's home directory."""

@@ -99,7 +99,7 @@ def progress(label: str, length: int, step: int = 1) -> Any:
     )
 
 
-class Interrupted(CliError):
+class CommandInterrupted(CliError):
     """The user has ended the command with Ctrl-C or SIGTERM."""
 
 
@@ -115,7 +115,7 @@ def interruptible(sentence: str) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        raise Interrupted(sentence) from None
+        raise CommandInterrupted(sentence) from None
 
 
 def printable(text: str) -> str:

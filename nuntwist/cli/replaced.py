@@ -33,7 +33,7 @@ from nuntwist.cli.offline_restore import (
     private_node,
     recover_from_interruption,
 )
-from nuntwist.cli.output import CliError, Interrupted, interruptible, printable, say
+from nuntwist.cli.output import CliError, CommandInterrupted, interruptible, printable, say
 from nuntwist.database.database import CONNECTIONS_KEY, RESTORED, RULES_KEY
 from nuntwist.errors import NodeError
 from nuntwist.storage.backups.credentials import is_credential
@@ -154,7 +154,7 @@ def keeping() -> Iterator[None]:
     with interruptible(INTERRUPTED):
         try:
             yield
-        except Interrupted:
+        except CommandInterrupted:
             raise
         except (NodeError, OSError) as error:
             raise _refusal(str(error)) from None

@@ -34,7 +34,7 @@ STOP_SECONDS: Final = 5
 _logger = Logger()
 
 
-class Prefix(Protocol):
+class _Prefix(Protocol):
     """The requests that the heartbeat makes to the objects of an S3 prefix."""
 
     def uri(self) -> str:
@@ -60,7 +60,7 @@ class PrefixHeartbeat:
     """
 
     def __init__(
-        self, prefix: Prefix, sleep: Callable[[float], object] = time.sleep, node_id: int = 0
+        self, prefix: _Prefix, sleep: Callable[[float], object] = time.sleep, node_id: int = 0
     ) -> None:
         self._prefix = prefix
         self._own_id = b"%016x" % node_id
