@@ -22,6 +22,7 @@ from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder, is_intac
 from nuntwist.cli.output import CliError, complain, progress, remark, shown
 from nuntwist.errors import NodeError, counted
 from nuntwist.files.checksum import Checksum
+from nuntwist.files.stores import NoRoom
 from nuntwist.storage.backups.references import Reference, References
 
 RENEW_SECONDS: Final = 30.0
@@ -107,7 +108,12 @@ class FileBackup(ExitStack):
                     lacking.append(file)
                 bar.update(1)
         # Copies that fill the disk without completing the backup would only block uploads.
-        folder.make_room(sum(file.record.size for file in lacking))
+        try:
+            folder.make_room(sum(file.record.size for file in lacking))
+        except NoRoom:
+            # The files that the node has lost need no room.
+            stored = [file for file in lacking if self._read(file, 0) is not None]
+            folder.make_room(sum(file.record.size for file in stored))
         try:
             with progress("Copying files", len(lacking)) as bar:
                 for file in lacking:

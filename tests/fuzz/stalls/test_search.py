@@ -81,7 +81,7 @@ def test_memory_that_no_limit_counts_is_found(monkeypatch: pytest.MonkeyPatch) -
 @pytest.mark.usefixtures("spent")
 @pytest.mark.parametrize("method", ["call", "read_call", "watch"])
 def test_each_function_is_called_successfully(method: str) -> None:
-    floods = tuple(replace(FLOOD, method=method, seed=seed) for seed in range(20))
+    floods = tuple(replace(FLOOD, method=method, seed=seed) for seed in range(40))
     story = run.play(replace(SMALL, floods=floods)).story
     accepted = "".join(line for line in story if line.endswith("2 results, 0 errors"))
     names = APP.transactions if method == "call" else APP.queries

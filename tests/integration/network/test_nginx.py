@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from nuntwist import config
 from tests.support.browsers.browser import BROWSER_OPTIONS, CHROMIUM, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as browser_marks
@@ -76,7 +77,12 @@ def site(tmp_path: Path) -> Iterator[str]:
     (tmp_path / "public").mkdir()
     (tmp_path / "public" / "index.html").write_text(BOARD)
     command = [str(NGINX), "-p", str(tmp_path), "-c", "nginx.conf"]
-    variables = {name: moved(value) for name, value in SETTINGS.items()}
+    defaults = {
+        setting.variable: moved(setting.default)
+        for setting in config.SETTINGS
+        if setting.default.startswith("127.0.0.1:")
+    }
+    variables = defaults | SETTINGS
     with Process(tmp_path, variables=variables) as node, subprocess.Popen(command) as nginx:
         try:
             node.create("board", "board-token")

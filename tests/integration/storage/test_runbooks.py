@@ -277,7 +277,7 @@ def test_erase_removed_values_each_month(shop: Shop) -> None:
     shop.write({"orders/late": 1})
     shop.note_moment()
     shop.shell(recover.format("after-erasure") + "; nun-db restore --force --db shop before.nun")
-    assert shop.read("orders/late") == {"orders/late": 1}
+    assert shop.read("orders/late*") == {"orders/late": 1}
     shop.check_books()
     assert list(shop.node.data.glob("replaced-*"))
     shop.shell(script)
