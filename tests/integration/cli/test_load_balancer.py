@@ -89,7 +89,7 @@ COMMANDS = [
     ("oplog replay divergent.op", 1, "1 not written: their database does not exist"),
     ("import -d shop --merge data.jsonl", 0, "restored 1 database"),
     ("export -d shop exported.jsonl", 0, "600 keys"),
-    ("import -d shop -t token --merge --host $NUN_URL", 0, "restored 1 database"),
+    ("import -d shop -t token --merge --host $NUN_URL", 1, "is a nuntwist node"),
     ("files upload -d shop photo photo.txt", 0, ""),
     ("backup all.nun", 0, "1 file in"),
     ("backup-app copy", 0, "1 file in"),

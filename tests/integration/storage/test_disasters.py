@@ -26,6 +26,7 @@ from tests.support.processes.production import (
     until_warned,
     upload,
 )
+from tests.support.processes.workers import paused
 from tests.support.servers.s3 import BUCKET
 
 CHECK_THE_DATA = block(ROOT / "docs/operations/runbooks.md", "sh", "Check the data")
@@ -238,7 +239,9 @@ def test_a_node_without_a_lasting_disk_has_overlapped_with_its_predecessor(
     new = production.add()
     prefix = old.variables["NUN_S3_PREFIX"]
     new.variables |= {"NUN_S3_PREFIX": prefix, "NUN_DECLUTTER_INTERVAL": "1000"}
-    new.start()
+    # A node that hangs looks as if it had crashed.
+    with paused(old.pid):
+        new.start()
     production.write(old)
     old.stop()
     production.write(new)
