@@ -2,7 +2,7 @@
 
 Each user of a machine has one random password, in a file that only this user can read. The user's
 nodes and clients share it, as Erlang's nodes share a cookie. The client uses this module, so it
-imports no other part of nuntwist.
+imports nothing of the server.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
+
+from nuntwist.base.text import NotText, decode_text
 
 WELL_KNOWN: Final = "nun-pwd"
 """NunDB's default password."""
@@ -68,11 +70,11 @@ def read_password(path: Path) -> str:
     """
     try:
         status = path.stat()
-        password = path.read_text("utf-8-sig").strip()
+        password = decode_text(path.read_bytes(), str(path)).strip()
     except OSError as error:
         raise NoLocalPassword(f"{path} cannot be read ({error.strerror})") from None
-    except UnicodeDecodeError:
-        raise NoLocalPassword(f"{path} is not UTF-8 text") from None
+    except NotText as error:
+        raise NoLocalPassword(str(error)) from None
     # Windows has no such modes. It runs clients only.
     if os.name == "posix" and (status.st_mode & 0o077 or status.st_uid != os.geteuid()):
         raise NoLocalPassword(f"{path} must belong to this user, and have the mode 600")

@@ -11,6 +11,8 @@ from pathlib import Path
 from django.conf import settings
 from django.http import HttpRequest
 
+from nuntwist.base.text import decode_text
+
 
 class Appearance:
     """Reads an application's name and style sheet from its ``rules.toml``, and reads them again
@@ -31,7 +33,7 @@ class Appearance:
             status = path.stat()
             version = (status.st_ino, status.st_ctime_ns, status.st_size)
             if version != self._version:
-                self._values = _parse(path.read_text(encoding="utf-8"))
+                self._values = _parse(decode_text(path.read_bytes(), path.name))
                 self._version = version
         except (OSError, ValueError):
             # Keep the previous values; the node reports what is wrong with the file.

@@ -10,22 +10,26 @@ import csv
 import io
 import json
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain
+from itertools import chain, zip_longest
 from typing import IO, Final
 
+from nuntwist.base.text import NotText, decode_text
 from nuntwist.errors import NodeError
 
 MAX_USERS: Final = 250_000
 """The most users in one file. This bounds the memory, and the time for which sign-ins wait."""
 MAX_LINE: Final = 10_000
-"""The most characters in one line."""
+"""The most bytes in one line."""
 MAX_ID: Final = 128
 """The most characters in an id, as in Firebase."""
 # A node escapes other characters when it turns a token's subject into a user id.
 _ID: Final = re.compile(rf"[A-Za-z0-9_.:|-]{{1,{MAX_ID}}}")
+_EMPTY_ROW: Final = re.compile(r"""[\s,;"']*""")
+"""Matches a blank line, or an empty row as a spreadsheet exports it."""
 _FIELDS: Final = ("email", "id")
 _ONLY_VERIFIED: Final = (
     "First leave out the users who are disabled or have no verified address, unless the owner of"
@@ -62,35 +66,40 @@ class UserFile:
     errors: dict[int, str] = field(default_factory=dict)
 
 
-def read_users(source: IO[bytes]) -> UserFile:
+def read_users(source: IO[bytes], name: str = "The file") -> UserFile:
     """Parse a file and close it. The ids are validated, but the addresses are not.
 
-    :raises UserFileError: the file has neither format, or exceeds a limit.
+    :param name: the name of the file, for errors.
+    :raises UserFileError: the file is not UTF-8, has neither format, or exceeds a limit.
     """
     file = UserFile()
-    with io.TextIOWrapper(source, encoding="utf-8-sig", errors="replace") as text:
-        parse, lines = _detect_format(_lines(text))
+    with closing(_lines(source, name)) as all_lines:
+        parse, lines = _detect_format(all_lines)
         for count, (number, line) in enumerate(lines, 1):
             if count > MAX_USERS:
                 raise UserFileError(f"A file may have {MAX_USERS:,} users: split this one.")
             try:
-                _check_encoding(line)
                 file.users.append(_user_of(number, parse(line)))
             except ValueError as error:
                 file.errors[number] = str(error)
     return file
 
 
-def _lines(text: IO[str]) -> Iterator[tuple[int, str]]:
+def _lines(source: IO[bytes], name: str) -> Generator[tuple[int, str]]:
     """Yield the lines that are not blank, with their numbers."""
-    for number, line in enumerate(iter(lambda: text.readline(MAX_LINE + 1), ""), 1):
-        if len(line) > MAX_LINE:
-            raise UserFileError(
-                f"Line {number} has over {MAX_LINE:,} characters: write one user on each line."
-            )
-        # A spreadsheet exports an empty row as its delimiters.
-        if line.strip(",; \t\n"):
-            yield number, line.strip()
+    # Latin-1 keeps all bytes, so this wrapper only splits lines. Excel for Mac ends them with CR.
+    with io.TextIOWrapper(source, encoding="latin-1") as splitter:
+        for number, raw in enumerate(iter(lambda: splitter.readline(MAX_LINE + 1), ""), 1):
+            if len(raw) > MAX_LINE:
+                raise UserFileError(
+                    f"Line {number} has over {MAX_LINE:,} bytes: write one user on each line."
+                )
+            try:
+                line = decode_text(raw.encode("latin-1"), name, number)
+            except NotText as error:
+                raise UserFileError(f"{error}.") from None
+            if not _EMPTY_ROW.fullmatch(line):
+                yield number, line.strip(" \n")
 
 
 def _detect_format(
@@ -100,34 +109,28 @@ def _detect_format(
     number, first = next(lines, (0, ""))
     if not first:
         raise UserFileError("The file is empty.")
-    if first.startswith("[") or first.endswith(("[", "{")):
+    if first.lstrip().startswith("[") or first.rstrip().endswith(("[", "{")):
         raise UserFileError(
             f"The file is one JSON document: write one object on each line. {_ONLY_VERIFIED}"
         )
-    if first.startswith("{"):
+    if first.lstrip().startswith("{"):
         return _parse_json, chain([(number, first)], lines)
     # Excel writes semicolons in many countries.
-    delimiter = ";" if ";" in first else ","
+    delimiter = next((candidate for candidate in ";,\t" if candidate in first), ",")
     try:
-        _check_encoding(first)
         names = [name.lower() for name in _cells(first, delimiter)]
         if "email" not in names:
             raise ValueError('CSV must begin with the header "email" or "email,id".')
-        _check_names(names)
+        _check_names([name for name in names if name])
     except ValueError as error:
         raise UserFileError(f"Line {number}: {error}") from None
     return partial(_parse_csv, names, delimiter), lines
 
 
-def _check_encoding(line: str) -> None:
-    if "\ufffd" in line or "\0" in line:
-        raise ValueError("This is not text in UTF-8: export CSV or JSON Lines in that encoding.")
-
-
 def _check_names(names: Sequence[str]) -> None:
     for name in names:
         if name not in _FIELDS:
-            reason = f"Only email and id can be imported: remove the field {name[:40]!r}."
+            reason = f"Only email and id can be imported: rename or remove the field {name[:40]!r}."
             raise ValueError(f"{reason} {_ONLY_VERIFIED}")
         if names.count(name) > 1:
             raise ValueError(f"The field {name} is given twice.")
@@ -138,14 +141,20 @@ def _cells(line: str, delimiter: str) -> list[str]:
         (cells,) = csv.reader([line], delimiter=delimiter, skipinitialspace=True, strict=True)
     except csv.Error:
         raise ValueError("This is not valid CSV: check its quotes.") from None
-    return [cell.strip() for cell in cells]
+    # Exports such as Auth0's put an apostrophe before a text, so that no spreadsheet evaluates it.
+    return [cell.strip().removeprefix("'") for cell in cells]
 
 
 def _parse_csv(names: list[str], delimiter: str, line: str) -> dict[str, object]:
-    cells = _cells(line, delimiter)
-    if len(cells) != len(names):
-        raise ValueError(f"The number of fields is {len(cells)}, but {len(names)} in the header.")
-    return {name: cell for name, cell in zip(names, cells, strict=True) if cell}
+    fields: dict[str, object] = {}
+    for column, (name, cell) in enumerate(zip_longest(names, _cells(line, delimiter)), 1):
+        if name and cell is None:
+            raise ValueError(f"The number of fields is too low: the header also has {name}.")
+        if cell and not name:
+            raise ValueError(f"The number of fields is too high: column {column} has no header.")
+        if cell:
+            fields[name] = cell
+    return fields
 
 
 def _parse_json(line: str) -> dict[str, object]:
@@ -156,8 +165,8 @@ def _parse_json(line: str) -> dict[str, object]:
         pairs = None
     if not isinstance(pairs, tuple):
         raise ValueError("This is not a JSON object.")
-    _check_names([name for name, _ in pairs])
-    return dict(pairs)
+    _check_names([name.lower() for name, _ in pairs])
+    return {name.lower(): value for name, value in pairs}
 
 
 def _user_of(line: int, fields: dict[str, object]) -> ListedUser:

@@ -11,6 +11,7 @@ from twisted.logger import Logger
 from nuntwist.access.rules import parser
 from nuntwist.app import App
 from nuntwist.app.loading import load_app
+from nuntwist.base.text import NotText, decode_text
 from nuntwist.config import NodeConfig
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import StartError
@@ -58,9 +59,12 @@ def warn_of_other_rules(config: NodeConfig, catalogue: Catalogue) -> None:
         return
     file = Path(config.app, RULES_FILE)
     try:
-        text = file.read_bytes().decode("utf-8-sig", "replace")
+        text = decode_text(file.read_bytes(), str(file))
     except OSError as error:
         _logger.warn("{file} cannot be read: {why}", file=str(file), why=error.strerror)
+        return
+    except NotText as error:
+        _logger.warn("{problem}", problem=str(error))
         return
     database = catalogue.by_name.get(config.app_database.encode())
     if database is None or parser.text_of(database) != text:

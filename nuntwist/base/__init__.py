@@ -17,6 +17,7 @@ In reading order:
 - ``error_reports``: passes an application's exceptions to ``logging`` and to Sentry.
 - ``time_limit``: interrupts the code of an application that blocks the reactor.
 - ``addresses``: parses the addresses in settings, and formats addresses for the server log.
+- ``text``: decodes the files that users write.
 - ``sockets``: opens a blocking connection to a host that has several addresses.
 - ``postgresql``: reads the URL of PostgreSQL, and connects to it.
 - ``service_links``: recognises the environment variables that Kubernetes sets for services.

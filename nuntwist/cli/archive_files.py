@@ -2,7 +2,7 @@
 
 A file is written under a temporary name and renamed when it is complete, so a failure leaves an
 existing file intact. Only its owner may read it, because a backup contains all data and the hashes
-of all tokens. Input from standard input or S3 is copied to a temporary file, because it is read
+of all tokens. Input from a pipe or S3 is copied to a temporary file, because it is read
 twice: once to verify it, and once to send it.
 
 ``s3://BUCKET/KEY`` uses NUN_S3_KEY_ID, NUN_S3_SECRET_KEY and NUN_S3_API_URL. For those that are not
@@ -22,10 +22,10 @@ from typing import IO, Any, Final
 
 from nuntwist.base.addresses import has_credentials
 from nuntwist.cli.output import CliError, shown, write
+from nuntwist.cli.text_input import STANDARD, standard_input
 from nuntwist.storage.backups.format import MAGIC
 from nuntwist.storage.data_directory import DiskFiles, flush_to_disk
 
-STANDARD: Final = "-"
 S3: Final = "s3://"
 _NO_CREDENTIALS: Final = "must not contain credentials: set NUN_S3_KEY_ID and NUN_S3_SECRET_KEY."
 INCOMPLETE: Final = ".incomplete"
@@ -140,20 +140,28 @@ def reading(name: str) -> Iterator[IO[bytes]]:
     """
     if name != STANDARD and not name.startswith(S3):
         with file_errors(name), open(name, "rb") as file:
-            if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+            if not _is_whole_file(file):
                 raise CliError(f"{shown(name)} is not a file; - stands for standard input.")
             yield file
+        return
+    if name == STANDARD and _is_whole_file(standard_input()):
+        yield standard_input()
         return
     with file_errors("a temporary file"), tempfile.TemporaryFile(dir=scratch_directory()) as file:
         if name != STANDARD:
             with _object(name) as (client, place):
                 client.download_fileobj(*place, file)
-        elif sys.stdin is None:
-            raise CliError("Standard input is closed.")
         else:
-            shutil.copyfileobj(sys.stdin.buffer, file)
+            shutil.copyfileobj(standard_input(), file)
         file.seek(0)
         yield file
+
+
+def _is_whole_file(file: IO[bytes]) -> bool:
+    """Whether a stream is a regular file, of which nothing has been read."""
+    with contextlib.suppress(OSError):
+        return stat.S_ISREG(os.fstat(file.fileno()).st_mode) and file.tell() == 0
+    return False
 
 
 def archives_beside(name: str) -> Iterator[str]:

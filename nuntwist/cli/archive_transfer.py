@@ -21,7 +21,6 @@ import msgspec
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.cli.archive_files import (
-    STANDARD,
     reading,
 )
 from nuntwist.cli.classic_client import (
@@ -41,6 +40,7 @@ from nuntwist.cli.output import (
     say,
     shown,
 )
+from nuntwist.cli.text_input import STANDARD
 from nuntwist.errors import counted
 from nuntwist.protocol.classic.fixed_texts import (
     DATABASE_EXISTS,

@@ -15,7 +15,6 @@ import click
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.cli.archive_files import (
     INCOMPLETE,
-    STANDARD,
     exists,
     remove_incomplete,
     writing,
@@ -38,6 +37,7 @@ from nuntwist.cli.files.backups import FileBackup, name_missing
 from nuntwist.cli.offline_restore import data_directory
 from nuntwist.cli.output import CliError, complain, interruptible, remark, say, shown
 from nuntwist.cli.replaced import ReplacedData, bucket_of, options_to_undo, stopped_node, write_copy
+from nuntwist.cli.text_input import STANDARD
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.errors import NodeError, counted
 from nuntwist.storage.data_directory import LOCK_NAME, is_lock_held

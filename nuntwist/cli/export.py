@@ -23,7 +23,7 @@ from nuntwist.cli.archive_transfer import (
 from nuntwist.cli.classic_client import (
     RemoteNode,
 )
-from nuntwist.cli.output import CliError
+from nuntwist.cli.output import CliError, printable
 from nuntwist.database.database import CONNECTIONS_KEY, LIFETIME_PREFIX
 from nuntwist.database.file_records import FILE_PREFIX
 from nuntwist.errors import counted
@@ -60,7 +60,7 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
 
         def take(_: bytes, entries: list[LogEntry]) -> None:
             nonlocal keys, size
-            lines = [f"{line_of(entry)}\n" for entry in _exported(entries, secure)]
+            lines = [f"{printable(line_of(entry))}\n" for entry in _exported(entries, secure)]
             text = "".join(lines).encode()
             keys = keys + len(lines)
             size = size + len(text)

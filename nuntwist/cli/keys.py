@@ -35,6 +35,7 @@ from nuntwist.cli.python_client import (
     token_option,
     yes_option,
 )
+from nuntwist.cli.text_input import STANDARD, read_text
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.database.json_values import completed_pattern, to_text
 from nuntwist.errors import counted
@@ -100,20 +101,24 @@ def _filter(_context: object, _option: object, conditions: tuple[str, ...]) -> d
 
 def json_value(argument: str | None) -> Raw:
     """Return the JSON text of an argument, or that of standard input for "-" or no argument."""
-    if argument is not None and argument != "-":
-        text = argument.encode()
-    elif sys.stdin is None or (argument is None and sys.stdin.isatty()):
+    if argument is None and (sys.stdin is None or sys.stdin.isatty()):
         raise click.UsageError("Give a VALUE, as an argument or on standard input")
-    elif len(text := sys.stdin.buffer.read(MAX_INPUT + 1)) > MAX_INPUT:
-        raise CliError(f"Standard input has over {MAX_INPUT >> 20} MiB.")
+    if argument is None or argument == STANDARD:
+        text = read_text(STANDARD, MAX_INPUT)
+        if not text.strip():
+            raise CliError("The value is not JSON: standard input is empty.")
+    else:
+        # An argument such as "$(cat FILE)" has the byte order mark of that file.
+        text = argument.removeprefix("\ufeff")
     try:
-        text.decode()
-        return Raw(_compact(json.decode(text, type=Raw)))
-    except (MsgspecError, ValueError, RecursionError):
-        raise CliError(
-            "The value is not JSON: a string needs double quotes, inside single ones for the"
-            """ shell, as in '"hello"' or '{"text":"hello"}'."""
-        ) from None
+        return Raw(_compact(json.decode(text.encode(), type=Raw)))
+    except RecursionError:
+        raise CliError("The value is nested too deeply.") from None
+    except MsgspecError as error:
+        reason = str(error).removeprefix("JSON is malformed: ")
+    if not text.lstrip().startswith(("{", "[", '"')):
+        reason = """a string needs double quotes, inside single ones for the shell: '"hello"'"""
+    raise CliError(f"The value is not JSON: {reason[0].lower()}{reason[1:]}.")
 
 
 @click.command()

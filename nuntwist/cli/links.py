@@ -25,6 +25,7 @@ from nuntwist.cli.python_client import (
     require_terminal,
     yes_option,
 )
+from nuntwist.cli.text_input import read_line
 from nuntwist.cli.usage import Seconds
 from nuntwist.errors import counted
 from nuntwist.links.status import MAX_SKEW
@@ -82,19 +83,15 @@ def read_token(owner: str) -> str:
     :param owner: whose token it is, for the prompt.
     :raise CliError: if the token is missing, too long or not UTF-8.
     """
-    if sys.stdin is None:
-        raise CliError("Standard input is closed.")
-    try:
-        if sys.stdin.isatty():
+    if sys.stdin is None or not sys.stdin.isatty():
+        token = read_line(MAX_TOKEN)
+    else:
+        try:
             token = getpass.getpass(printable(f"Token of {owner}: "))
-        else:
-            token = sys.stdin.buffer.readline(MAX_TOKEN + 1).decode()
-    except EOFError:
-        token = ""
-    except UnicodeDecodeError:
-        raise CliError("The token is not text in UTF-8.") from None
-    if len(token.encode()) > MAX_TOKEN:
-        raise CliError(f"The token has over {MAX_TOKEN} bytes.")
+        except EOFError:
+            token = ""
+        except UnicodeDecodeError:
+            raise CliError("The token is not UTF-8 text.") from None
     if not token.strip():
         raise CliError(f"Give the token of {printable(owner)} on standard input.")
     return token.strip()

@@ -8,16 +8,21 @@ from __future__ import annotations
 
 import io
 import os
+import re
+from collections import ChainMap
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from dotenv.main import DotEnv
-from dotenv.parser import parse_stream
+from dotenv.parser import Binding, parse_stream
+from dotenv.variables import Variable, parse_variables
 
+from nuntwist.base.text import NotText, decode_text
 from nuntwist.client.errors import Invalid
 
 ENV_FILE: Final = ".env"
 _DEVELOPMENT_SETTINGS: Final = ("NUN_FUNCTION_TIMEOUT", "NUN_PLUGINS")
+_NAME: Final = re.compile(r"[\w.-]+")
 
 
 def is_ignored(name: str) -> bool:
@@ -53,21 +58,57 @@ def read_variables(file: Path) -> dict[str, str]:
 
     :raise Invalid: if the file cannot be read or parsed. The message quotes nothing from it.
     """
+    variables: dict[str, str] = {}
+    # The environment wins in references such as ``${NAME}``.
+    known = ChainMap(os.environ, variables)
+    for binding in parse_stream(io.StringIO(_text_of(file), newline=None)):
+        if binding.key is None and not binding.error:
+            continue
+        try:
+            name, value = _assignment(binding, known)
+        except ValueError as error:
+            # The parser counts the empty lines before a statement as a part of it.
+            source = binding.original.string
+            line = binding.original.line + source.removesuffix(source.lstrip()).count("\n")
+            raise Invalid(f"{file}, line {line}: {error}.") from None
+        variables[name] = value
+    return variables
+
+
+def _text_of(file: Path) -> str:
     try:
-        text = file.read_text("utf-8-sig")
+        text = decode_text(file.read_bytes(), str(file))
     except (FileNotFoundError, IsADirectoryError):
         # Some projects name their virtual environment directory ``.env``.
-        return {}
+        return ""
     except OSError as error:
         raise Invalid(f"{file} cannot be read: {error.strerror}.") from None
-    except UnicodeDecodeError:
-        raise Invalid(f"{file} is not UTF-8.") from None
-    for binding in parse_stream(io.StringIO(text)):
-        source = binding.original.string
-        if binding.error or "\0" in source or "=" in (binding.key or ""):
-            # The parser counts the empty lines before a statement as a part of it.
-            line = binding.original.line + source.removesuffix(source.lstrip()).count("\n")
-            raise Invalid(f"{file}, line {line}: expected NAME=value.")
-    # Unlike ``dotenv_values``, this lets the environment win in references such as ``${NAME}``.
-    variables = DotEnv(None, stream=io.StringIO(text), override=False).dict()
-    return {name: value for name, value in variables.items() if value is not None}
+    except NotText as error:
+        raise Invalid(f"{error}.") from None
+    # A file that was appended to another one has brought its byte order mark.
+    return text.replace("\n\ufeff", "\n")
+
+
+def _assignment(binding: Binding, known: Mapping[str, str]) -> tuple[str, str]:
+    """Return the name and the expanded value of a statement.
+
+    :param known: the variables to which the value may refer.
+    :raise ValueError: if python-dotenv would ignore the statement, or change a secret silently.
+    """
+    if binding.key is None or binding.value is None or not _NAME.fullmatch(binding.key):
+        raise ValueError("expected NAME=value")
+    parts = list(parse_variables(binding.value))
+    references = [part for part in parts if isinstance(part, Variable)]
+    written_value = binding.original.string.partition("=")[2].lstrip()
+    # A shell would keep such a value as it is, but python-dotenv would expand it.
+    if references and written_value.startswith("'"):
+        raise ValueError(
+            "${...} in single quotes is ambiguous; use double quotes, and write ${:-$} for a"
+            " literal $"
+        )
+    if any(part.name not in known and part.default is None for part in references):
+        raise ValueError(
+            "${...} names a variable that is not set; set it in an earlier line, or write ${:-$}"
+            " for a literal $"
+        )
+    return binding.key, "".join(part.resolve(known) for part in parts)

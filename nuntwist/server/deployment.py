@@ -21,6 +21,7 @@ from twisted.logger import Logger
 from nuntwist.access.rules import parser
 from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import CREATE_DATABASE
+from nuntwist.base.text import NotText, decode_text
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, StartError, counted
@@ -65,9 +66,11 @@ class Deployment:
         self._name = name
         self._rules_file = rules_file
         try:
-            self._text = rules_file.read_bytes().decode("utf-8-sig")
-        except (OSError, ValueError) as error:
-            raise StartError(f"{rules_file} cannot be read: {error}.") from None
+            self._text = decode_text(rules_file.read_bytes(), str(rules_file))
+        except OSError as error:
+            raise StartError(f"{rules_file} cannot be read: {error.strerror}.") from None
+        except NotText as error:
+            raise StartError(f"{error}.") from None
         self._record = self._load()
 
     @property

@@ -9,6 +9,7 @@ import re
 from nuntwist.access.rules.templates import Template
 from nuntwist.access.tokens import secrets
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, SET, VALUE, VERSION, LogEntry
+from nuntwist.base.text import NotText
 from nuntwist.errors import CorruptData
 from nuntwist.storage.backups import import_sources
 from nuntwist.storage.backups.firebase import Conversion, WrongExport, read_export
@@ -144,7 +145,9 @@ def firebase(data: bytes) -> None:
     template."""
     templates = [Template(one) for one in ("{a}/c", "m/{a}/{b}", "m/{a}")]
     conversion = Conversion(templates, None, 200)
-    found = tried(WrongExport, lambda: list(conversion.entries(read_export(io.BytesIO(data)))))
+    found = tried(
+        (WrongExport, NotText), lambda: list(conversion.entries(read_export(io.BytesIO(data))))
+    )
     keys = [op[KEY] for op in found or ()]
     assert len(set(keys)) == len(keys)
     for op in found or ():

@@ -24,8 +24,9 @@ import click
 
 from nuntwist.accounts.config import DATA_FILES, SECRET_FILE, SQLITE_FILE, PostgresLocation
 from nuntwist.cli.accounts import store
-from nuntwist.cli.archive_files import STANDARD, file_errors, reading, scratch_directory, writing
+from nuntwist.cli.archive_files import file_errors, reading, scratch_directory, writing
 from nuntwist.cli.output import CliError, printable, remark, say, shown
+from nuntwist.cli.text_input import STANDARD
 from nuntwist.storage.data_directory import flush_to_disk, make_directory, sync_directory
 
 SAME_SECRET: Final = (

@@ -21,6 +21,7 @@ from nuntwist.cli.output import (
     say_json,
     say_table,
 )
+from nuntwist.cli.text_input import input_name
 from nuntwist.errors import counted
 
 _FIELDS: Final = ("user", "email", "status")
@@ -41,7 +42,7 @@ def import_users(file: str, as_json: bool) -> None:
     data = store.find_writable()
     with interruptible(_INTERRUPTED):
         with reading(file) as source:
-            parsed = read_users(source)
+            parsed = read_users(source, input_name(file))
         _import(parsed, data)
     if parsed.errors:
         for line in sorted(parsed.errors):

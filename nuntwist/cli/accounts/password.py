@@ -9,6 +9,7 @@ import click
 
 from nuntwist.cli.accounts import store
 from nuntwist.cli.output import CliError, printable, say
+from nuntwist.cli.text_input import read_line
 
 MAX_LINE = 4096
 
@@ -41,10 +42,8 @@ def set_password(email: str, create: bool) -> None:
 
 
 def _read_password() -> str:
-    if sys.stdin is None:
-        raise CliError("Give the password on standard input.")
-    if not sys.stdin.isatty():
-        return sys.stdin.buffer.readline(MAX_LINE).decode().rstrip("\r\n")
+    if sys.stdin is None or not sys.stdin.isatty():
+        return read_line(MAX_LINE)
     try:
         return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
     except click.Abort:

@@ -28,7 +28,7 @@ from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.app.copy_target import empty_directory, require_unused_target
-from nuntwist.cli.archive_files import INCOMPLETE, S3, STANDARD, file_errors, reading
+from nuntwist.cli.archive_files import INCOMPLETE, S3, file_errors, reading
 from nuntwist.cli.archive_options import DISCARD, discard_option
 from nuntwist.cli.archive_transfer import send, time_of_backup, verify
 from nuntwist.cli.backup import make_backup
@@ -44,6 +44,7 @@ from nuntwist.cli.offline_restore import (
 from nuntwist.cli.output import CliError, interruptible, printable, remark, say
 from nuntwist.cli.replaced import ARCHIVE, ReplacedData, options_to_undo
 from nuntwist.cli.restore_check import check_in_subprocess, has_node_started
+from nuntwist.cli.text_input import STANDARD
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,

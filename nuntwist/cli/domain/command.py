@@ -16,6 +16,7 @@ from nuntwist.accounts.config import sign_up_policy
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.output import CliError, printable, say
+from nuntwist.cli.python_client import client_errors
 from nuntwist.client.env_file import ENV_FILE, read_variables
 
 TEMPLATES: Final = Path(__file__).with_name("templates")
@@ -140,7 +141,8 @@ def _uses_accounts(text: str) -> bool:
 def _sign_up_of(folder: Path) -> str:
     """Return ``ACCOUNTS_SIGN_UP`` of the application's ``.env``, so that a closed application does
     not become open when it is deployed."""
-    variables = read_variables(folder / ENV_FILE)
+    with client_errors():
+        variables = read_variables(folder / ENV_FILE)
     policy = sign_up_policy(variables)
     return ",".join(policy.domains) or ("open" if policy.is_open else "closed")
 

@@ -29,6 +29,7 @@ from nuntwist.cli.python_client import client_errors
 from nuntwist.cli.replaced import ReplacedData, keeping
 from nuntwist.cli.restore_check import check_in_subprocess, has_node_started
 from nuntwist.client.env_file import read_variables
+from nuntwist.client.errors import Invalid
 from nuntwist.storage.data_directory import make_directory
 
 SETTINGS: Final = Path("/etc/nuntwist/nuntwist.env")
@@ -54,12 +55,15 @@ _LAUNCH: Final = (sys.executable, "-P", "-m", "nuntwist.cli.domain.launch")
 _SERVER_NUN_DB: Final = "/usr/local/bin/nun-db"
 _ARCHIVED_SETTINGS: Final = "etc/nuntwist/nuntwist.env"
 _USER: Final = "nuntwist"
+_HOW_TO_CHANGE: Final = "To change a setting, add --set NAME=VALUE."
 
 
 def _assignment(text: str) -> tuple[str, str]:
     match = re.fullmatch(r"([A-Za-z_][A-Za-z0-9_]*)=(.*)", text)
     if match is None:
         raise click.BadParameter("it must be NAME=VALUE, such as NUN_S3_PREFIX=nundb/two")
+    if "${" in text:
+        raise click.BadParameter("it must not contain ${, which the settings would expand")
     return match[1], match[2]
 
 
@@ -123,7 +127,7 @@ def restore_server(
     # Create the node's user first, because the check runs as it, and tar looks up owners by name.
     _run("systemd-sysusers", "--inline", f"u {_USER} - - {NODE_DIRECTORY}")
     changes = dict(assignments)
-    _check_storage(data, _archived_variables(settings) | changes)
+    _check_storage(data, _archived_variables(settings, changes))
 
     with ReplacedData() as replaced:
         is_kept = not discard and _keep_server(replaced)
@@ -252,11 +256,24 @@ def _newest(directory: Path, pattern: str) -> Path:
     return backup
 
 
-def _archived_variables(archive: Path) -> dict[str, str]:
-    """Return the settings of the node that a backup of the settings has."""
-    with tempfile.TemporaryDirectory() as directory, client_errors():
+def _archived_variables(archive: Path, changes: dict[str, str]) -> dict[str, str]:
+    """Return the settings of the node that a backup of the settings has, with the given changes."""
+    with tempfile.TemporaryDirectory() as directory:
         _run("tar", "--extract", "--directory", directory, "--file", archive, _ARCHIVED_SETTINGS)
-        return read_variables(Path(directory, _ARCHIVED_SETTINGS))
+        file = Path(directory, _ARCHIVED_SETTINGS)
+        # Change the file before it is parsed, so that a change can replace a value that is refused.
+        _change_settings(file, changes)
+        try:
+            return read_variables(file)
+        except Invalid as error:
+            problem = str(error).replace(f"{directory}/", f"In {archive}, ")
+            raise CliError(printable(f"{problem} {_HOW_TO_CHANGE}")) from None
+
+
+def _change_settings(file: Path, changes: dict[str, str]) -> None:
+    with file_errors(str(file)):
+        for name, value in changes.items():
+            set_key(file, name, value, quote_mode="auto")
 
 
 def _check_storage(data: Path, variables: dict[str, str]) -> None:
@@ -274,14 +291,12 @@ def _check_storage(data: Path, variables: dict[str, str]) -> None:
             group=_USER,
         )
     except CliError as error:
-        raise CliError(f"{error} To change a setting, add --set NAME=VALUE.") from None
+        raise CliError(f"{error} {_HOW_TO_CHANGE}") from None
 
 
 def _restore_installation(archive: Path, changes: dict[str, str]) -> None:
     _run("tar", "--extract", "--directory", "/", "--file", archive)
-    with file_errors(str(SETTINGS)):
-        for name, value in changes.items():
-            set_key(SETTINGS, name, value, quote_mode="auto")
+    _change_settings(SETTINGS, changes)
     _run("sync", "--file-system", "/etc", "/srv/app", "/usr/local/bin")
     _run("systemctl", "daemon-reload")
     _run("/usr/local/bin/activate-release", "--prepare", "current")

@@ -18,13 +18,13 @@ from typing import Final
 
 from nuntwist.cli.archive_files import (
     S3,
-    STANDARD,
     archives_beside,
     reading,
     refuse_s3_credentials,
     s3_settings,
 )
 from nuntwist.cli.output import remark, shown
+from nuntwist.cli.text_input import STANDARD
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files.checksum import Checksum
 from nuntwist.files.stores import FileStore, FolderStore, open_store

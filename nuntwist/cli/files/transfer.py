@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -16,6 +15,7 @@ from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.keys import json_value
 from nuntwist.cli.output import CliError, progress, say_json, shown, write
 from nuntwist.cli.python_client import database, database_option, json_option, token_option
+from nuntwist.cli.text_input import STANDARD, standard_input
 from nuntwist.client.files.transfer import MAX_CHUNK_BYTES
 
 
@@ -57,7 +57,7 @@ def upload(
 
         version = db.upload(
             key,
-            sys.stdin.buffer if file == "-" else Path(file),
+            standard_input() if file == STANDARD else Path(file),
             value=fields,
             name=file_name,
             type=media_type,

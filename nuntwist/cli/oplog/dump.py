@@ -31,7 +31,7 @@ from nuntwist.cli.oplog.common import (
     open_directory,
     time_text,
 )
-from nuntwist.cli.output import CliError, complain, remark, say, shown
+from nuntwist.cli.output import CliError, complain, printable, remark, say, shown
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.database.database import is_secret
 from nuntwist.database.ranges import Ranges, matched_by
@@ -205,7 +205,7 @@ def json_line(logged: Logged) -> str:
                 data[f"{name}_hex"] = field.hex()
         elif field is not None:
             data[name] = field
-    return json.dumps(data, ensure_ascii=False)
+    return printable(json.dumps(data, ensure_ascii=False))
 
 
 def _escaped(text: bytes) -> str:

@@ -12,9 +12,10 @@ import click
 
 from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import INDEX, STAMP, LogEntry
-from nuntwist.cli.archive_files import STANDARD, reading, writing
+from nuntwist.cli.archive_files import reading, writing
 from nuntwist.cli.oplog.common import moment, open_directory, time_text
 from nuntwist.cli.output import CliError, interruptible, progress, remark, say, shown
+from nuntwist.cli.text_input import STANDARD
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.errors import CorruptData, StartError, counted

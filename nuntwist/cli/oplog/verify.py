@@ -15,7 +15,7 @@ from nuntwist.cli.oplog.common import (
     open_directory,
     time_text,
 )
-from nuntwist.cli.output import complain, flush, say
+from nuntwist.cli.output import complain, flush, printable, say
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.errors import counted
 from nuntwist.storage.oplog.flushed_index import read_flushed
@@ -64,11 +64,11 @@ def stat(as_json: bool) -> int:
             "segments": [_as_data(report) for report in reports],
             "snapshots": [_snapshot_as_data(snapshot) for snapshot in snapshots],
         }
-        say(json.dumps(total, ensure_ascii=False))
+        say(printable(json.dumps(total, ensure_ascii=False)))
     else:
         say(f"{counted(len(reports), 'segment')}, {size} bytes, {count} entries")
         for snapshot in damaged:
-            say(f"database {snapshot.name}: {snapshot.damage}")
+            say(printable(f"database {snapshot.name}: {snapshot.damage}"))
         if snapshots:
             say(f"{counted(len(snapshots), 'snapshot')}, {len(damaged)} damaged")
     if base is not None or any(report.damage for report in reports):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -19,6 +20,7 @@ _INHERITED: Final = re.compile(
     r"|NUN_SET_NAME|HOME|LANG|LD_LIBRARY_PATH|PATH|REQUESTS_CA_BUNDLE|TMPDIR|TZ"
 )
 """The variables that the accounts server inherits. Any other may hold a secret."""
+_SIGN_UP_LINE: Final = re.compile(rb"(?m)^[^#\n]*ACCOUNTS_SIGN_UP")
 
 
 def accounts_environment(of_node: Mapping[str, str]) -> dict[str, str]:
@@ -47,13 +49,17 @@ def _refuse_ignored_sign_up(environment: Mapping[str, str]) -> None:
     """Raise ``CliError`` if sign-up would be open although the application's ``.env`` limits it."""
     if "ACCOUNTS_SIGN_UP" in environment or "NUN_APP" not in environment:
         return
-    try:
-        variables = read_variables(Path(environment["NUN_APP"], ENV_FILE))
-    except Invalid:
-        # The file is meant for development, so production does not depend on its being readable.
-        return
-    if variables.get("ACCOUNTS_SIGN_UP", "open") != "open":
+    if _may_restrict_sign_up(Path(environment["NUN_APP"], ENV_FILE)):
         raise CliError(
             f"Set ACCOUNTS_SIGN_UP in the environment: serve takes no settings from {ENV_FILE}, so"
             " anybody could sign up."
         )
+
+
+def _may_restrict_sign_up(file: Path) -> bool:
+    with suppress(Invalid):
+        return read_variables(file).get("ACCOUNTS_SIGN_UP", "open") != "open"
+    # The file is meant for development, so a mistake in it matters only if it may hide the setting.
+    with suppress(OSError):
+        return _SIGN_UP_LINE.search(file.read_bytes()) is not None
+    return False

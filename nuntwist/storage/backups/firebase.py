@@ -13,7 +13,7 @@ from __future__ import annotations
 import gzip
 import re
 import zlib
-from codecs import BOM_UTF8, getincrementaldecoder
+from codecs import BOM_UTF8
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
@@ -27,6 +27,7 @@ from nuntwist.access.rules.value_checks import failure_of
 from nuntwist.access.tokens.user_ids import escaped
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry
+from nuntwist.base.text import decode_text
 from nuntwist.database.json_values import parsed, raw_fields, to_text, writable_key_of
 from nuntwist.errors import CommandError, NodeError
 from nuntwist.storage.backups.validation import WrongEntry, entry, printable
@@ -46,6 +47,8 @@ _ID: Final = re.compile(r"^[-0-9]|[0-9]$|[0-9].*[0-9]|^[A-Za-z0-9]{28}$")
 """Matches names that look generated, such as push ids, numbers and the ids of Firebase's users."""
 _MAX_SHOWN: Final = 300
 _CHUNK: Final = 1 << 20
+_WHOLE_CHARACTERS: Final = re.compile(rb"(?s).{1,%d}[\x80-\xbf]{0,3}" % _CHUNK)
+"""Matches a chunk of UTF-8, up to the end of its last character."""
 _GZIP: Final = b"\x1f\x8b"
 _PRIORITY = ".priority"
 _VALUE = ".value"
@@ -63,36 +66,46 @@ class WrongExport(NodeError):
     """A file is not a Firebase export; the text is the reason."""
 
 
-def read_export(file: IO[bytes]) -> Raw:
+def read_export(file: IO[bytes], name: str = "The export") -> Raw:
     """Read an export, which may be compressed with gzip, and check its syntax.
 
     :param file: it must be seekable.
+    :param name: the name of the file, for errors.
     :raise WrongExport: if it is damaged, too long, or not JSON.
+    :raise NotText: if it is not UTF-8.
     """
-    is_compressed = file.read(len(_GZIP)) == _GZIP
-    file.seek(0)
-    source = gzip.GzipFile(fileobj=file, mode="rb") if is_compressed else file
-    # Check the UTF-8 here, because msgspec does not check the strings that it skips.
-    text = bytearray()
-    check_encoding = getincrementaldecoder("utf-8")().decode
     try:
-        while chunk := source.read(_CHUNK):
-            check_encoding(chunk)
-            text += chunk
-            if len(text) > MAX_EXPORT:
-                raise WrongExport(f"it has over {MAX_EXPORT} bytes")
-        if text.startswith(BOM_UTF8):
-            # Overwrite the byte order mark with spaces, so that an error has the right offset.
-            text[: len(BOM_UTF8)] = b" " * len(BOM_UTF8)
-        return json.decode(text, type=Raw)
+        text = _content(file)
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:
         raise WrongExport(f"its compression is damaged ({error})") from None
-    except UnicodeDecodeError as error:
-        raise WrongExport(f"it is not UTF-8 (near byte {len(text) + error.start})") from None
+    # msgspec does not check the encoding of the strings that it skips.
+    line = 1
+    for chunk in _WHOLE_CHARACTERS.finditer(text):
+        line += decode_text(chunk[0], name, line).count("\n")
+    if text.startswith(BOM_UTF8):
+        # Overwrite the byte order mark with spaces, so that an error has the right offset.
+        text[: len(BOM_UTF8)] = b" " * len(BOM_UTF8)
+    try:
+        return json.decode(text, type=Raw)
     except DecodeError as error:
         raise WrongExport(f"it is not one JSON value ({error})") from None
     except RecursionError:
         raise WrongExport("it is nested too deeply") from None
+
+
+def _content(file: IO[bytes]) -> bytearray:
+    """Return the decompressed bytes of an export. Its size is checked before it takes memory."""
+    is_compressed = file.read(len(_GZIP)) == _GZIP
+    file.seek(0)
+    source = gzip.GzipFile(fileobj=file, mode="rb") if is_compressed else file
+    source.seek(MAX_EXPORT)
+    if source.read(1):
+        raise WrongExport(f"it has over {MAX_EXPORT} bytes")
+    source.seek(0)
+    content = bytearray()
+    while chunk := source.read(_CHUNK):
+        content += chunk
+    return content
 
 
 def proposed_templates(export: Raw) -> list[str]:

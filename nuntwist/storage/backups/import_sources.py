@@ -22,13 +22,13 @@ from __future__ import annotations
 import json
 import re
 import struct
-from codecs import BOM_UTF8
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 import msgspec
 
 from nuntwist.base.log_entry import KEY, VALUE, VERSION, LogEntry
+from nuntwist.base.text import NotText, decode_text
 from nuntwist.database.catalogue import ADMIN_NAME, NAMED
 from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, USER_PREFIX, is_secret
 from nuntwist.database.json_values import HIDDEN, to_text
@@ -108,7 +108,7 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class WrongLine(NodeError):
-    """A line is invalid; the text is ``line N: REASON``."""
+    """A line is invalid; the text names the file, the line and the reason."""
 
 
 def line_of(entry: LogEntry) -> str:
@@ -118,18 +118,22 @@ def line_of(entry: LogEntry) -> str:
     return f'{{"key": {key}, "value": {value}, "version": {entry[VERSION]}}}'
 
 
-def read_lines(lines: Iterable[bytes]) -> Iterator[LogEntry]:
+def read_lines(lines: Iterable[bytes], name: str = "The file") -> Iterator[LogEntry]:
     """Read entries from lines.
 
     :param lines: each at most LONGEST + 1 bytes long.
+    :param name: the name of their file, for errors.
     :raise WrongLine: if a line is invalid.
     """
     for number, line in enumerate(lines, 1):
         try:
             if len(line) > LONGEST:
                 raise WrongEntry(f"it has over {LONGEST} bytes")
-            if line.strip():
-                yield msgspec.json.decode(line.removeprefix(BOM_UTF8), type=_Line).entry()
+            text = decode_text(line, name, number)
+            if text.strip():
+                yield msgspec.json.decode(text, type=_Line).entry()
+        except NotText as error:
+            raise WrongLine(str(error)) from None
         except (
             WrongEntry,
             CommandError,
@@ -137,7 +141,8 @@ def read_lines(lines: Iterable[bytes]) -> Iterator[LogEntry]:
             UnicodeError,
             RecursionError,
         ) as error:
-            raise WrongLine(f"line {number}: {printable(str(error).encode()).decode()}") from None
+            reason = printable(str(error).encode()).decode()
+            raise WrongLine(f"{name}, line {number}: {reason}") from None
 
 
 # -- files of NunDB ------------------------------------------------------------------------------

@@ -54,6 +54,18 @@ def test_get_prints_exactly_the_value_that_set_stored(run: Run, value: str) -> N
     assert run("get", "-d", "d", "-t", "tok", "q/1") == (0, f"{value}\n", "")
 
 
+def test_standard_input_may_be_a_file_of_windows(run: Run) -> None:
+    assert run("set", "-d", "d", "k", piped='\ufeff{\r\n  "a": 1\r\n}\r\n').status == 0
+    assert run("set-token", "-d", "d", "--stdin", piped="\ufeffnew-token\r\n").status == 0
+    assert run("get", "-d", "d", "-t", "new-token", "k").out == '{"a":1}\n'
+
+
+def test_an_empty_input_does_not_replace_the_rules(run: Run) -> None:
+    assert run("rules", "set", "-d", "d", "-", piped=f"\ufeff{QA}").status == 0
+    is_refused(run("rules", "set", "-d", "d", "-"), "Standard input is empty")
+    assert run("rules", "get", "-d", "d").out == QA
+
+
 def test_set_reads_the_value_from_standard_input(run: Run) -> None:
     (written,) = lines(run("set", "-d", "d", "--json", "k", piped='{\n  "a": 1\n}\n'))
     assert lines(run("get", "-d", "d", "--json", "k")) == [{**written, "value": {"a": 1}}]
@@ -64,6 +76,9 @@ def test_set_reads_the_value_from_standard_input(run: Run) -> None:
     [
         ("set -d d k hello", """'"hello"'"""),
         ("set -d d k", "not JSON"),
+        ('set -d d k {"a":1,}', "not JSON: trailing comma in object (byte 7)."),
+        ("publish -d d k {a:1}", """not JSON: expected '"' (byte 1)."""),
+        ('call -d d f {"a":', "not JSON: input data was truncated."),
         ("set -d d --jsno 1", "No such option"),
         ("set -d d k\udcff 1", "not valid UTF-8"),
         ("set -d d a/../b 1", "segment"),

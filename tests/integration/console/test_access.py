@@ -54,6 +54,8 @@ def test_the_rules_editor_marks_the_line_of_an_error_and_saves_valid_rules(
         (11, 'lisst = "anyone"'),
         (3, "anonymous = = 5"),
         (8, 'schema.type = "text"'),
+        (9, "schema.maxLenght = 5"),
+        (9, 'schema.maxLength = "5"'),
         (10, '[keys."notes/{other}"]'),
     ):
         lines = RULES.splitlines()

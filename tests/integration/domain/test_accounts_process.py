@@ -88,7 +88,7 @@ def test_a_password_is_set_from_standard_input_while_the_server_runs(tmp_path: P
         running(tmp_path, ["env", "ACCOUNTS_PASSWORDS=on", *COMMAND]) as (_, address),
         httpx.Client(base_url=f"http://{address}/accounts/", timeout=60) as client,
     ):
-        subprocess.run(command, env=variables, input=b"purple walrus\n", check=True)
+        subprocess.run(command, env=variables, input=b"\xef\xbb\xbfpurple walrus\r\n", check=True)
         headers = {"X-CSRFToken": client.get("login/password/").cookies["csrftoken"]}
         fields = {"login": "demo@a.test", "password": "purple walrus"}
         assert client.post("login/password/", data=fields, headers=headers).status_code == 302

@@ -304,7 +304,7 @@ def test_a_visitor_passes_claims_and_the_command_line_shows_the_data_of_a_refusa
 def test_the_fixture_creates_visitors_with_roles_for_testing_rules(tmp_path: Path) -> None:
     node, file = TemporaryNode(tmp_path), tmp_path / "rules.toml"
     try:
-        file.write_text(QA)
+        file.write_text(QA, "utf-8-sig")
         with node.database() as db:
             db.set_rules(file)
             guest, ann = db.visitor(), db.visitor("ann")

@@ -99,7 +99,7 @@ def test_the_forms_and_the_mail_follow_the_rules_of_each_release(
 
     def page_of_release(name: str, table: str) -> str:
         (tmp_path / name).mkdir()
-        (tmp_path / name / "rules.toml").write_text(f"[auth.accounts]\n{table}")
+        (tmp_path / name / "rules.toml").write_text(f"[auth.accounts]\n{table}", "utf-8-sig")
         current.unlink(missing_ok=True)
         current.symlink_to(name)
         return str(ann.get(LOGIN).text)

@@ -90,10 +90,26 @@ def test_users_sign_in_with_the_printed_ids(run_import: Import, server: Server) 
         "\ufeffID;Email\r\n7;ann@a.test\r\n;\r\n",
         '\n"email", "id"\r" ann@a.test ", 7',
         '\ufeff{"id": 7, "email": " Ann@a.test"}\n\n',
+        '{"ID": 7, "Email": "ann@a.test"}',
+        "Email\tId\r\nann@a.test\t7\r\n\t\r\n",
+        "\temail\tid\t\n\tann@a.test\t7\t\n",
+        "email,id,\nann@a.test,7,",
+        "email,id,,\nann@a.test,7",
+        "email,id\nann@a.test,7,",
+        '"",""\n"email","id"\n"ann@a.test","7"\n"",""\n""',
+        """email,id\n"'ann@a.test","'7"\n""",
     ],
 )
 def test_common_variants_of_the_formats_are_read(run_import: Import, content: str) -> None:
     assert run_import(content).out.split()[3:] == ["account:7", "ann@a.test", "created"]
+
+
+def test_only_a_leading_apostrophe_of_csv_is_dropped(run_import: Import) -> None:
+    printed = run_import("email\tid\n'o'neil@a.test\t\n''t@a.test\t'", "--json").out
+    assert [json.loads(line)["email"] for line in printed.splitlines()] == [
+        "o'neil@a.test",
+        "'t@a.test",
+    ]
 
 
 def test_each_bad_line_is_named_and_nothing_changes(run_import: Import, server: Server) -> None:
@@ -115,7 +131,7 @@ def test_each_bad_line_is_named_and_nothing_changes(run_import: Import, server: 
         b"h@a.test,h/*": "An id must",
         b"i@a.test," + b"i" * 129: "An id must",
         b"j@a.test,account:j": "without the prefix",
-        b"k@\xe4.test,": "UTF-8",
+        b"k@a.test": "the header also has id",
     }
     assert_errors(run_import(b"\n".join([b"email,id", *lines])), [*lines.values()], first_line=2)
     assert dump() == before
@@ -125,6 +141,7 @@ def test_each_bad_line_of_json_is_named(run_import: Import) -> None:
     lines = {
         '{"email": "a@a.test", "verified": false}': "remove the field 'verified'",
         '{"email": "b@a.test", "email": "c@a.test"}': "twice",
+        '{"email": "b@a.test", "Email": "c@a.test"}': "twice",
         '{"email": "d@a.test", "id": null}': "null",
         '{"email": "e@a.test", "id": 1.5}': "An id must",
         r'{"email": "f@\ud800.test"}': "address",
@@ -142,7 +159,8 @@ def test_each_bad_line_of_json_is_named(run_import: Import) -> None:
         ("", "empty"),
         ("ann@a.test", "header"),
         ("email,password\nann@a.test,x", "remove the field 'password'"),
-        ("email\nann@a.test".encode("utf-16"), "UTF-8"),
+        ("email\nann@a.test".encode("utf-16"), "users is not UTF-8 text (line 1)."),
+        ("email\nann@a.test\nk@ä.test".encode("cp1252"), "users is not UTF-8 text (line 3)."),
         ('{"users": [\n{}]}', "one JSON document"),
         ("email,verified\nann@a.test,0", "no verified address"),
         ("email\na\nb\nc", "split"),

@@ -106,9 +106,14 @@ def test_serve_refuses_a_restriction_that_is_only_in_the_env_file(tmp_path: Path
     given = VALID | {"NUN_APP": str(tmp_path)}
     (tmp_path / ".env").write_text("not a variable")
     assert config.read(accounts_environment(given)).sign_up.is_open
-    (tmp_path / ".env").write_text("ACCOUNTS_SIGN_UP=closed")
-    with pytest.raises(CliError, match="Set ACCOUNTS_SIGN_UP in the environment"):
-        accounts_environment(given)
+    for text in (
+        "ACCOUNTS_SIGN_UP:closed",
+        "A=${UNSET}\nACCOUNTS_SIGN_UP=closed",
+        "ACCOUNTS_SIGN_UP=closed",
+    ):
+        (tmp_path / ".env").write_text(text)
+        with pytest.raises(CliError, match="Set ACCOUNTS_SIGN_UP in the environment"):
+            accounts_environment(given)
     environment = accounts_environment(given | {"ACCOUNTS_SIGN_UP": "closed"})
     assert config.read(environment).sign_up.is_closed
 

@@ -114,6 +114,8 @@ def test_the_server_gets_the_sign_up_setting_of_the_application(run: Run, value:
     Path("app/rules.toml").write_text(ACCOUNTS)
     Path("app/.env").write_text("ACCOUNTS_SIGN_UP=closd\n")
     is_refused(run("domain", "a.example", "app"), "'closd' is not a domain")
+    Path("app/.env").write_text("\nACCOUNTS_SIGN_UP:closed\n")
+    is_refused(run("domain", "a.example", "app"), "app/.env, line 2: expected NAME=value.")
     Path("app/.env").write_text(f"ACCOUNTS_SIGN_UP={value}\n")
     assert run("domain", "a.example", "app").status == 0
     settings = files_of("app" / OUTPUT)["accounts.env"]

@@ -142,7 +142,7 @@ def test_create_db_sends_the_name_token_and_strategy(run: Run, net: Network) -> 
         ("use-db d ana x; set k v", ["", "use-db d ana x; set k v"]),
         ("create-db d t; use d ana x;get k;", ["create-db d t", "use d ana x;get k"]),
         ("use-db d ana x; use-db d jwt y; ping", ["", "use-db d ana x", "use-db d jwt y; ping"]),
-        ("use-db d\n ana x;;get ä", ["", "use-db d ana x;get ä"]),
+        ("\nuse-db d ana x\n;;get ä", ["", "use-db d ana x;get ä"]),
         # None of these commands logs in as a user, so they all stay in the admin's session.
         ("use-db d t ; use-db d p w; use-db $admin p w", None),
         ("set use-db d ana x; use-db; use-db d; nope a b c; ", None),
@@ -156,6 +156,27 @@ def test_exec_begins_a_session_for_each_user(
     as_admin, *as_users = sessions or [commands]
     assert [body for _, body in net.bodies] == [f"auth u p w; {as_admin}", *as_users]
     assert done.out.count("valid auth") == len(net.bodies)
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r", "\n\n  "])
+def test_exec_refuses_a_line_break_inside_a_command(run: Run, net: Network, newline: str) -> None:
+    refused = run("exec", f"use-db d t; set a 1{newline}set b 2")
+    is_refused(refused, "Command 2 has a line break, so nothing was run: separate commands with ;")
+    assert net.bodies == []
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\n\t", "\n\n  "])
+def test_exec_ignores_line_breaks_at_the_ends_of_a_command(
+    run: Run, node: MemoryNode, newline: str
+) -> None:
+    script = "|use-db d t;|set a 1|; |set b 2 2|;|".replace("|", newline)
+    assert run("exec", script).status == 0
+    assert node.post("use-db d t; get a; get b") == "empty;value 1\n;value 2 2\n"
+
+
+def test_exec_without_strict_joins_lines_as_nundb_does(run: Run, node: MemoryNode) -> None:
+    assert run("--no-strict", "exec", 'use-db d t; set a {"n":\n 1}').status == 0
+    assert node.post("use-db d t; get a") == 'empty;value {"n": 1}\n'
 
 
 def test_exec_as_a_user_has_the_rights_of_that_user(run: Run) -> None:
@@ -509,9 +530,19 @@ def jwk(key: Any, **more: str) -> dict[str, Any]:
         (json.dumps({"keys": [jwk(EC_KEY, x5u="a;b")]}).encode(), ",ES256", EC_KEY, "ES256"),
     ],
 )
+@pytest.mark.parametrize("is_from_windows", [False, True])
 def test_signing_keys_accepts_a_secret_pem_or_jwk_file(
-    run: Run, node: MemoryNode, content: bytes, listed: str, key: Any, algorithm: str
+    *,
+    run: Run,
+    node: MemoryNode,
+    content: bytes,
+    listed: str,
+    key: Any,
+    algorithm: str,
+    is_from_windows: bool,
 ) -> None:
+    if is_from_windows:
+        content = b"\xef\xbb\xbf" + content.replace(b"\n", b"\r\n")
     Path("keys").write_bytes(content)
     assert run("signing-keys", "-d", "missing", "keys").status == 1
     done = run("signing-keys", "-d", "d", "keys")
@@ -546,7 +577,9 @@ ODD_CURVE = public(EC_KEY).replace(
         (b"short", "has to have 32 to 4096 bytes"),
         (b"", "has to have 32 to 4096 bytes"),
         (b"{", "a JWK set in JSON"),
-        (b"\xff" * 40, "is not text"),
+        (b"\xff" * 40, "keys is not UTF-8 text"),
+        (SECRET.encode("utf-16"), "keys is not UTF-8 text"),
+        (SECRET.encode("utf-16-le"), "keys is not UTF-8 text"),
         ((SECRET + ";" + SECRET).encode(), "semicolon"),
         ((SECRET + "\n" + SECRET).encode(), "line break"),
         (b"x" * (1 << 21), "bytes"),

@@ -55,3 +55,11 @@ def test_an_export_into_a_closed_pipe_ends_cleanly(
     assert run("-h", "http://a", "export", "--db", "d", "-").status == 0
     assert net.sent("backup-drop") == 1
     assert not node.node.archives.backups._under_way
+
+
+def test_an_export_escapes_what_a_terminal_would_obey(run: Run, node: MemoryNode) -> None:
+    text = "é\x9b2J\u202e\x7f\U000e0041"
+    node.admin("create-db odd t", "use-db odd t", f"set k{text} {text}")
+    (line,) = run("-h", "http://a", "export", "--db", "odd", "-").out.splitlines()
+    assert line.isprintable()
+    assert json.loads(line) == {"key": f"k{text}", "value": text, "version": 0}

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.storage.backups import import_sources
+from nuntwist.storage.backups import firebase, import_sources
 from nuntwist.testing import MemoryNode
 from tests.support.inputs.nundb_files import files
 from tests.support.memory_nodes.fake_node import FakeNunDB, Network, Run, behind, is_refused, run
@@ -124,9 +124,36 @@ def test_wrong_lines_change_nothing(
     refused = run(*HERE, *words, "x")
     is_refused(refused, "x, line 4: Expected `object`, got `array`; nothing was changed.")
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"\xff")))
-    is_refused(run(*HERE, *words, "-"), "standard input, line 1: JSON is malformed")
+    is_refused(run(*HERE, *words, "-"), "Standard input is not UTF-8 text (line 1)")
     is_refused(run(*HERE, *words, "no"), "no cannot be read or written: No such file")
     assert net.bodies == []
+
+
+@pytest.mark.parametrize("content", [b"", b"\r\n \n", b"\xef\xbb\xbf"])
+def test_force_refuses_a_file_without_keys(run: Run, fresh: MemoryNode, content: bytes) -> None:
+    fresh.admin("create-db d tok", "use-db d tok", "set a kept")
+    Path("x").write_bytes(content)
+    refused = run(*HERE, "import", "--db", "d", "--force", "--token", "new", "x")
+    is_refused(refused, "x has no keys, so --force would only remove data; nothing was changed.")
+    assert fresh.post("use-db d tok; get a") == "empty;value kept\n"
+    # The export of an empty database is such a file too.
+    assert run(*HERE, "import", "--db", "copy", "--token", "new", "x").status == 0
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16", "utf-16-le"])
+@pytest.mark.parametrize("value", ['"é"', '{"name": "é"}'])
+def test_another_encoding_is_named_as_the_cause(run: Run, encoding: str, value: str) -> None:
+    Path("x").write_text(f'{{"key": "k", "value": {value}}}\n', encoding)
+    words = (*HERE, "import", "--db", "d", "--token", "t")
+    is_refused(run(*words, "x"), "x is not UTF-8 text (line 1)")
+    is_refused(run(*words, "--template", "{id}", "--firebase", "x"), "x is not UTF-8 text (line 1)")
+
+
+def test_files_of_windows_may_be_joined(run: Run, fresh: MemoryNode) -> None:
+    parts = [f"{line}\r\n".encode("utf-8-sig") for line in LINES.splitlines()]
+    Path("x").write_bytes(b"".join(parts))
+    assert run(*HERE, "import", "--db", "d", "--token", "t", "x").status == 0
+    assert fresh.post("use-db d t; get a; get é") == "empty;value 1\n;value x; y\n"
 
 
 def test_keys_can_be_imported_into_the_admin_database(run: Run, fresh: MemoryNode) -> None:
@@ -379,6 +406,41 @@ def test_a_source_that_is_unreachable_or_not_a_nundb_is_refused(run: Run, net: N
 
 FIREBASE = (*HERE, "import", "--db", "d", "--firebase", "export.json")
 BY_TEMPLATE = (*FIREBASE, "--template", "m/{id}")
+
+
+@pytest.mark.parametrize("export", ["null", "{}", '{"error": "Permission denied"}'])
+def test_force_refuses_an_export_without_keys(
+    run: Run, fresh: MemoryNode, monkeypatch: pytest.MonkeyPatch, export: str
+) -> None:
+    fresh.admin("create-db d tok", "use-db d tok", "set m/1 kept")
+    monkeypatch.setattr("nuntwist.client.Admin.get_rules", lambda *_: "# rules")
+    Path("export.json").write_text(export)
+    refused = run(*BY_TEMPLATE, "--force", "--partial", "-t", "new")
+    assert refused.status == 1
+    assert "export.json has no keys" in refused.err
+    assert fresh.post("use-db d tok; get m/1") == "empty;value kept\n"
+
+
+@pytest.mark.parametrize("name", ["export.json", "-"])
+def test_too_large_an_export_is_refused_before_it_is_read_or_copied(
+    run: Run, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    monkeypatch.setattr("shutil.copyfileobj", None)
+    # A read of this size would fail.
+    monkeypatch.setattr(firebase, "_CHUNK", 1 << 62)
+    with open("export.json", "w+") as sparse:
+        sparse.truncate(5 << 30)
+        monkeypatch.setattr(sys, "stdin", sparse)
+        refused = run(*FIREBASE[:-1], name, "--template", "m/{id}", "-t", "t")
+    is_refused(refused, "it has over 4294967296 bytes")
+
+
+def test_an_export_that_exceeds_the_memory_gets_a_sentence(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(firebase, "_CHUNK", 1 << 62)
+    Path("export.json").write_text("{}")
+    is_refused(run(*BY_TEMPLATE, "-t", "t"), "export.json does not fit into memory")
 
 
 def test_the_proposed_templates_import_the_export(run: Run, net: Network) -> None:

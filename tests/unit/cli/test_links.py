@@ -55,12 +55,16 @@ def test_a_link_is_added_shown_and_removed(run: Run) -> None:
     assert json.loads(run("link rm all --yes --json").out) == {"name": "all", "removed": True}
 
 
+def test_a_token_may_come_from_a_file_of_windows(run: Run) -> None:
+    assert run("link add ws://main peer", b"\xef\xbb\xbfsecret\r\n").status == 0
+
+
 @pytest.mark.parametrize(
     ("given", "words"),
     [
         (b"wrong\n", "The link is stored, but has not connected: the login as peer was refused"),
         (b"\n", "Give the token of peer"),
-        (b"\xff\n", "not text in UTF-8"),
+        (b"\xff\n", "Standard input is not UTF-8 text"),
     ],
 )
 def test_a_link_that_does_not_connect_says_why(run: Run, given: bytes, words: str) -> None:
@@ -100,7 +104,10 @@ def test_the_numbers_of_a_conflict_keep_their_digits(run: Run, world: World) -> 
 
 
 def test_a_long_token_is_not_cut_short(run: Run) -> None:
-    assert "The token has over" in run("link add ws://main peer", bytes(links.MAX_TOKEN + 1)).err
+    assert (
+        "Standard input has over 65,536 bytes"
+        in run("link add ws://main peer", bytes(links.MAX_TOKEN + 1)).err
+    )
 
 
 def test_the_status_says_that_the_clocks_differ(run: Run, world: World) -> None:

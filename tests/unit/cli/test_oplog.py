@@ -218,6 +218,13 @@ def test_dump_prints_one_escaped_line_per_entry_and_hides_secrets(run: Run) -> N
     ]
 
 
+def test_dump_as_json_escapes_what_a_terminal_would_obey() -> None:
+    text = "é\x9b2J\u202e\x7f"
+    line = json_line(Logged(EPOCH, 9, op(1, SET, text.encode(), text.encode())))
+    assert line.isprintable()
+    assert json.loads(line)["key"] == json.loads(line)["value"] == text
+
+
 def test_dump_as_json_prints_one_object_per_entry_and_hides_secrets(run: Run) -> None:
     output = run("dump", "--json")
     found = [json.loads(line) for line in output.out.splitlines()]

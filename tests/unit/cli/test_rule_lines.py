@@ -11,8 +11,13 @@ from nuntwist import client
 from nuntwist.cli.app.apply import store_rules
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.output import CliError
+from nuntwist.cli.rule_lines import line_of
+from tests.support.work import count_calls
 
 GOOD = '[keys."a/{id}"]\nread = [\n  "anyone",\n]\n# rate\n'
+OBJECT = 'schema.type = "object"\n'
+ONE_OF = '[[keys."a/{id}".schema.oneOf]]\n'
+REQUIRE = '[[keys."a/{id}".require]]\n'
 
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n"])
@@ -25,6 +30,17 @@ GOOD = '[keys."a/{id}"]\nread = [\n  "anyone",\n]\n# rate\n'
         ('\n[keys."a/{other}"]\n', 7),
         ("[auht]\n", 6),
         ("rate = \n", 6),
+        ('schema.type = "string"\nschema.minLength = 1\nschema.maxLength = "9"', 8),
+        ('schema.type = "string"\nschema.maxLenght = 9\nschema.minLength = 1', 7),
+        (OBJECT + 'schema.properties.a.type = "string"\nschema.properties.b.type = "text"', 8),
+        (OBJECT + 'schema.properties.a.type = "null"\nschema.properties."b/c".type = "text"', 8),
+        (OBJECT + 'owner = "b"\nschema.properties.b.type = "string"', 8),
+        (OBJECT + '[keys."a/{id}".schema.properties.a]\ntype = "string"\nmaxItems = 1', 9),
+        (ONE_OF + 'type = "null"\n' + ONE_OF + 'title = "b"\ntype = "text"', 10),
+        (REQUIRE + 'if = "true"\n' + REQUIRE + 'if = "true"\non = "read"', 10),
+        ('[auth.providers.p.guest]\nclaim = "a"\nhas = 1\n[auth.providers.p]\naudience = "a"', 9),
+        ('schema.title = """\n[x]\nrate = "\\"""\n""""\nrate = "fast"', 10),
+        ("schema.title = '''[\nrate = 1''' # it's [\nschema.description = '\\'\nrate = 1", 9),
     ],
 )
 def test_a_mistake_in_the_rules_is_reported_with_its_line_number(
@@ -32,6 +48,25 @@ def test_a_mistake_in_the_rules_is_reported_with_its_line_number(
 ) -> None:
     (tmp_path / "rules.toml").write_text(GOOD + mistake, newline=newline)
     with pytest.raises(CliError, match=rf"line {line}\b"):
+        checked_rules(tmp_path)
+
+
+def test_finding_a_line_takes_linear_work() -> None:
+    def work(items: int) -> int:
+        text = GOOD + "schema.enum = [\n" + '"value",\n' * items + ']\nrate = "fast"\n'
+        error = '[keys."a/{id}"] rate: this must be a rate'
+        assert line_of(text, error) == items + 8
+        return count_calls(lambda: line_of(text, error))
+
+    assert work(1_500) < 11 * work(150)
+
+
+def test_rules_are_read_as_utf_8_with_or_without_a_byte_order_mark(tmp_path: Path) -> None:
+    text = f"{GOOD}# é\n"
+    (tmp_path / "rules.toml").write_text(text, "utf-8-sig")
+    assert checked_rules(tmp_path) == text
+    (tmp_path / "rules.toml").write_text(text, "cp1252")
+    with pytest.raises(CliError, match=r"rules\.toml is not UTF-8 text \(line 6\)\.$"):
         checked_rules(tmp_path)
 
 

@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -14,6 +15,7 @@ import pytest
 
 from nuntwist.cli import main
 from nuntwist.cli.domain import launch, restore
+from nuntwist.cli.output import CliError
 
 
 def test_the_launcher_uses_the_settings_and_the_real_path_of_the_release(
@@ -53,6 +55,7 @@ def test_the_launcher_uses_the_settings_and_the_real_path_of_the_release(
         ("--force --date 2026-01-01", "accounts", "step has failed", False),
         ("--force --date 2026-01-01", "nuntwist.cli.restore_check", "is used. To change", False),
         ("--force --date 2026-01-01 --set NUN_S3_PREFIX", None, "NAME=VALUE", False),
+        ("--force --date 2026-01-01 --set A=k9${Zq}7w", None, "must not contain ${", False),
         ("--force --date 2026-01-01", "--prepare", "site is offline", True),
         ("--force --date 2026-01-01 --allow-missing-files", "--check", "backup 2026-01-01T2", True),
     ],
@@ -88,6 +91,16 @@ def test_a_restore_begins_only_with_intact_backups_of_one_day(
     main(["restore-server", str(tmp_path), *options.split()])
     assert message in "".join(capsys.readouterr())
     assert ("systemctl" in programs) == has_begun
+
+
+def test_a_refused_value_in_a_backup_of_the_settings_can_be_replaced(tmp_path: Path) -> None:
+    (tmp_path / "settings").write_text("A=1\nSECRET='k9${Zq}7w'\n")
+    archive = tmp_path / "settings.tar.gz"
+    with tarfile.open(archive, "w:gz") as packed:
+        packed.add(tmp_path / "settings", "etc/nuntwist/nuntwist.env")
+    with pytest.raises(CliError, match=r"tar\.gz, etc/nuntwist/nuntwist\.env, line 2: .* --set"):
+        restore._archived_variables(archive, {})
+    assert restore._archived_variables(archive, {"SECRET": "k97w"}) == {"A": "1", "SECRET": "k97w"}
 
 
 def test_the_storage_is_checked_with_the_archived_settings_only(

@@ -14,9 +14,26 @@ def test_the_environment_wins_over_the_file_and_nun_variables_are_skipped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SHOP_HOST", "real")
-    lines = ["\ufeffSHOP_KEY='a b'", "SHOP_HOST=file", "SHOP_URL=//${SHOP_HOST}", "NUN_X=1", "BARE"]
+    lines = ["\ufeffSHOP_KEY='a b'", "SHOP_HOST=file", "SHOP_URL=//${SHOP_HOST}", "NUN_X=1"]
     (tmp_path / ".env").write_text("\n".join(lines), "utf-8")
     assert env_file_variables(tmp_path) == {"SHOP_KEY": "a b", "SHOP_URL": "//real"}
+
+
+@pytest.mark.parametrize(
+    ("lines", "value"),
+    [
+        ('B=b\nA="<${B}>" # ${UNSET}', "<b>"),
+        ("B=\nA=<${B}>", "<>"),
+        ("A=${SHOP_UNSET:-default}", "default"),
+        ("A=k9${:-$}{Zq}7w", "k9${Zq}7w"),
+        ("A='k9$Zq{7}w${'", "k9$Zq{7}w${"),
+        ('A="two\r\nlines"\r\n', "two\nlines"),
+        ("B=1\n\ufeff# Another file was appended.\n\ufeffA=2", "2"),
+    ],
+)
+def test_a_value_is_read(tmp_path: Path, lines: str, value: str) -> None:
+    (tmp_path / ".env").write_bytes(lines.encode())
+    assert env_file_variables(tmp_path)["A"] == value
 
 
 def test_a_missing_file_or_a_virtual_environment_adds_nothing(tmp_path: Path) -> None:
@@ -31,7 +48,17 @@ def test_a_missing_file_or_a_virtual_environment_adds_nothing(tmp_path: Path) ->
         (b"A=1\n\nB='hunter2", "line 3"),
         (b"A=hunter2\0", "line 1"),
         (b"'A=B'=hunter2", "line 1"),
-        (b"A=hunter2\xff", "not UTF-8"),
+        (b"A=1\nB=hunter2\xff", r"\.env is not UTF-8 text \(line 2\)"),
+        ("A=hunter2".encode("utf-16"), "is not UTF-8 text"),
+        (b"# comment\r\n\r\nACCOUNTS_SIGN_UP:hunter2\r\n", "line 3: expected NAME=value"),
+        (b"A: hunter2", "line 1: expected NAME=value"),
+        (b"URL:https://a.test/?key=hunter2", "line 1: expected NAME=value"),
+        (b"$env:A=hunter2", "line 1: expected NAME=value"),
+        (b"KEY=wrapped\nhunter2", "line 2: expected NAME=value"),
+        (b"hunter2=1\nexport A = 'k9${hunter2}7w'", "line 2: .* single quotes"),
+        (b"A='${B:-hunter2}'", "line 1: .* single quotes"),
+        (b"A=k9${hunter2}7w", "line 1: .* not set"),
+        (b'A="${hunter2}"\nhunter2=1', "line 1: .* not set"),
     ],
 )
 def test_a_mistake_is_reported_without_its_text(

@@ -72,7 +72,11 @@ function placeOf(lines, message) {
   if (line) return [Number(line) - 1, Number(column) - 1];
   if (message.endsWith("(at end of document)")) return [lines.length - 1, Infinity];
   const [place] = message.match(/^(?:\[(?:"[^"]*"|[^\]])+\] ?)?[^:\s]*(?=: )/) ?? [""];
-  return [lineOf(lines, namesIn(place)), 0];
+  // An error in a schema goes on with a JSON Pointer, and perhaps a keyword.
+  const [, pointer = "", keyword = ""] =
+    message.slice(place.length).match(/^: (?:[^/]*?\bat )?(\/.*?)(?:, (\S+)| would )/) ?? [];
+  const inSchema = [...pointer.split("/"), keyword].filter(Boolean);
+  return [lineOf(lines, [...namesIn(place), ...inSchema]), 0];
 }
 
 /** Colour one line of TOML. @param {string} line */

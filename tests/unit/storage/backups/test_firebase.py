@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from nuntwist.access.rules import parser
 from nuntwist.access.rules.templates import Template
 from nuntwist.base.log_entry import KEY, VALUE
+from nuntwist.base.text import NotText
 from nuntwist.database.json_values import parsed, to_json
 from nuntwist.storage.backups import firebase
 from nuntwist.storage.backups.firebase import Conversion, WrongExport, read_export
@@ -187,13 +188,11 @@ def test_an_export_may_have_a_bom_be_gzipped_or_hold_a_single_value() -> None:
         (b"", "not one JSON value"),
         (b'{"k": 1', "not one JSON value"),
         (b'{"k": 1}\n{"k": 2}', "not one JSON value"),
-        ('{"k": 1}'.encode("utf-16"), "not UTF-8"),
-        (b'{"k": "\xff"}', r"not UTF-8 \(near byte 7"),
         (b"[" * 1_000_000, "nested too deeply|not one JSON value"),
         (gzip.compress(b'{"k": 1}')[:-1], "compression is damaged"),
         (gzip.compress(b" " * (3 << 20)), "it has over 2097152 bytes"),
     ],
-    ids=range(8),
+    ids=range(6),
 )
 def test_an_invalid_export_file_is_refused_with_the_reason(
     text: bytes, reason: str, monkeypatch: pytest.MonkeyPatch
@@ -201,6 +200,14 @@ def test_an_invalid_export_file_is_refused_with_the_reason(
     monkeypatch.setattr(firebase, "MAX_EXPORT", 2 << 20)
     with pytest.raises(WrongExport, match=reason):
         convert(text, "k")
+
+
+@pytest.mark.parametrize("shift", range(4))
+def test_the_encoding_is_checked_across_chunks(shift: int) -> None:
+    text = f'{" " * shift}{{"k":\n"{"😀" * (1 << 19)}"\n}}'.encode()
+    assert bytes(read_export(io.BytesIO(text))) == text.strip()
+    with pytest.raises(NotText, match=r"is not UTF-8 text \(line 2\)"):
+        read_export(io.BytesIO(text[:-4] + text[-3:]))
 
 
 def leaves(value: Any, path: tuple[str, ...]) -> list[tuple[tuple[str, ...], str]]:

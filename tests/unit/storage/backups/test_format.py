@@ -318,8 +318,6 @@ def test_the_error_for_a_hostile_header_is_one_short_ascii_line(form: object) ->
         (b"[" * 100_000, "Expected `object`"),
         (b'{"key": "k", "value": "v", "version": ' + b"9" * 5_000 + b"}", "out of range"),
         (b'["k", "v"]', "Expected `object`"),
-        (b"\xff", "JSON is malformed"),
-        (b'{"key": "\xff"}', "UTF-8"),
         (b'{"key": "k"}', "missing required field `value`"),
         (b'{"value": "v"}', "missing required field `key`"),
         (b'{"key": "k", "value": 1, "version": 0}', "the value must be a string"),
@@ -348,6 +346,12 @@ def test_an_invalid_line_is_reported_with_its_number_and_the_reason(
 ) -> None:
     with pytest.raises(WrongLine, match=f"line 3: .*{words}"):
         list(read_lines([b'{"key": "k", "value": "v"}', b"", line]))
+
+
+@pytest.mark.parametrize("line", [b"\xff", b'{"key": "\xff"}', b'{"key": "k", "value": ["\xff"]}'])
+def test_a_line_in_another_encoding_is_reported_with_its_number(line: bytes) -> None:
+    with pytest.raises(WrongLine, match=r"^x is not UTF-8 text \(line 3\)$"):
+        list(read_lines([b'{"key": "k", "value": "v"}', b"", line], "x"))
 
 
 @given(st.binary(max_size=60) | st.text(max_size=60).map(lambda text: text.encode()))
