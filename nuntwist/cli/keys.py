@@ -116,7 +116,7 @@ def json_value(argument: str | None) -> Raw:
         raise CliError("The value is nested too deeply.") from None
     except MsgspecError as error:
         reason = str(error).removeprefix("JSON is malformed: ")
-    if not text.lstrip().startswith(("{", "[", '"')):
+    if not set(text) & set('{["'):
         reason = """a string needs double quotes, inside single ones for the shell: '"hello"'"""
     raise CliError(f"The value is not JSON: {reason[0].lower()}{reason[1:]}.")
 

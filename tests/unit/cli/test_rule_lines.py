@@ -70,6 +70,12 @@ def test_rules_are_read_as_utf_8_with_or_without_a_byte_order_mark(tmp_path: Pat
         checked_rules(tmp_path)
 
 
+def test_an_invisible_character_in_a_name_is_named(tmp_path: Path) -> None:
+    (tmp_path / "rules.toml").write_text('[auth.accounts]\nname = "My\u00a0notes"', "utf-8")
+    with pytest.raises(CliError, match=r"line 2: .* without the invisible U\+00A0\.$"):
+        checked_rules(tmp_path)
+
+
 def test_a_loophole_is_a_warning_in_unchanged_rules_and_an_error_in_new_ones(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
