@@ -295,7 +295,7 @@ def reason_of(reason: object) -> str:
     from OpenSSL.SSL import Error as SSLError
 
     if isinstance(reason, SSLError | CertificateError):
-        return "its key or certificate cannot be used"
+        return "its key and certificate must match, and be PEM files without a byte order mark"
     if isinstance(reason, LookupError):
         return "systemd passed no such socket"
     if isinstance(reason, TypeError | AttributeError):

@@ -22,7 +22,7 @@ def main() -> None:
     parser.add_argument("--url", default="http://127.0.0.1:3013/qa/", help="the page")
     given = parser.parse_args()
     try:
-        secret = given.secret.read_text().strip()
+        secret = given.secret.read_text("utf-8-sig").strip()
     except OSError as error:
         parser.error(str(error))
     key = jwt.PyJWK(HMACAlgorithm.to_jwk(secret, as_dict=True))

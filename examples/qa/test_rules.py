@@ -10,7 +10,7 @@ from nuntwist.client.testing import TemporaryDatabase
 
 @pytest.fixture
 def db(nuntwist_db: TemporaryDatabase) -> TemporaryDatabase:
-    nuntwist_db.set_rules(Path(__file__).with_name("rules.toml").read_text())
+    nuntwist_db.set_rules(Path(__file__).with_name("rules.toml"))
     return nuntwist_db
 
 

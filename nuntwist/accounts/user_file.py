@@ -30,6 +30,8 @@ MAX_ID: Final = 128
 _ID: Final = re.compile(rf"[A-Za-z0-9_.:|-]{{1,{MAX_ID}}}")
 _EMPTY_ROW: Final = re.compile(r"""[\s,;"']*""")
 """Matches a blank line, or an empty row as a spreadsheet exports it."""
+_PREAMBLE: Final = re.compile(r'"?sep=|#TYPE ')
+"""Matches a line above the header: a hint for Excel, or the type that PowerShell names."""
 _FIELDS: Final = ("email", "id")
 _ONLY_VERIFIED: Final = (
     "First leave out the users who are disabled or have no verified address, unless the owner of"
@@ -98,7 +100,7 @@ def _lines(source: IO[bytes], name: str) -> Generator[tuple[int, str]]:
                 line = decode_text(raw.encode("latin-1"), name, number)
             except NotText as error:
                 raise UserFileError(f"{error}.") from None
-            if not _EMPTY_ROW.fullmatch(line):
+            if not (_EMPTY_ROW.fullmatch(line) or (number == 1 and _PREAMBLE.match(line))):
                 yield number, line.strip(" \n")
 
 
@@ -166,7 +168,10 @@ def _parse_json(line: str) -> dict[str, object]:
     if not isinstance(pairs, tuple):
         raise ValueError("This is not a JSON object.")
     _check_names([name.lower() for name, _ in pairs])
-    return {name.lower(): value for name, value in pairs}
+    fields = {name.lower(): value for name, value in pairs}
+    if str(fields.get("email")).startswith("'"):
+        raise ValueError("The address begins with an apostrophe, as in some exports: remove it.")
+    return fields
 
 
 def _user_of(line: int, fields: dict[str, object]) -> ListedUser:

@@ -40,11 +40,15 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from base64 import b64decode
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 import jwt
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_der_public_key, load_ssh_public_key
+from cryptography.x509 import load_der_x509_certificate
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
@@ -126,6 +130,7 @@ def keys_from(text: bytes) -> Keys:
         listed = None if found is None else found.get("keys", [found])
     else:
         _refuse_size(text)
+        _refuse_public_key(text)
         listed = [{"kty": "oct", "k": jwt.utils.base64url_encode(text).decode()}]
     if not isinstance(listed, list) or not all(isinstance(jwk, dict) for jwk in listed):
         raise CommandError(b"signing keys are a JWK set in JSON, or a secret")
@@ -143,6 +148,22 @@ def _refuse_size(secret: bytes) -> None:
         raise CommandError(
             b"the secret of signed tokens has to have %d to %d bytes" % (MIN_SECRET, MAX_SECRET)
         )
+
+
+def _refuse_public_key(secret: bytes) -> None:
+    """Refuse a public key without the lines of PEM, as some providers show it. As a secret, it
+    would let anybody sign tokens."""
+    readers: list[Callable[[bytes], object]] = [
+        lambda text: load_der_public_key(b64decode(text)),
+        lambda text: load_der_x509_certificate(b64decode(text)),
+        load_ssh_public_key,
+    ]
+    for read in readers:
+        try:
+            read(secret)
+        except (ValueError, UnsupportedAlgorithm):
+            continue
+        raise CommandError(b"this is a public key, and so no secret: give it as PEM or as a JWK")
 
 
 def _key_of(jwk: Mapping[str, Any]) -> Key:

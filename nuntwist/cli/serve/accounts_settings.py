@@ -61,5 +61,6 @@ def _may_restrict_sign_up(file: Path) -> bool:
         return read_variables(file).get("ACCOUNTS_SIGN_UP", "open") != "open"
     # The file is meant for development, so a mistake in it matters only if it may hide the setting.
     with suppress(OSError):
-        return _SIGN_UP_LINE.search(file.read_bytes()) is not None
+        # In a file of UTF-16, a NUL follows each letter.
+        return _SIGN_UP_LINE.search(file.read_bytes().replace(b"\0", b"")) is not None
     return False

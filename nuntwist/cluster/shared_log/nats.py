@@ -136,6 +136,8 @@ def parse_url(url: str) -> Address:
             # nats-py loops forever on a credentials file that lacks one of these sections.
             if b"BEGIN NATS USER JWT" not in content or b"BEGIN USER NKEY SEED" not in content:
                 raise StartError("The file creds of NUN_OPLOG is not a NATS credentials file.")
+            if b"\r" in content:
+                raise StartError("The file creds of NUN_OPLOG must have LF line ends, not CRLF.")
             login["user_credentials"] = options["creds"]
         if scheme == "tls":
             login["tls"] = context = ssl.create_default_context(cafile=options.get("ca"))

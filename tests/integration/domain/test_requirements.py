@@ -20,7 +20,9 @@ nuntwist>=3"""
 
 
 def test_only_an_unmet_requirement_causes_a_warning(tmp_path: Path) -> None:
-    (tmp_path / "requirements.txt").write_text(REQUIREMENTS)
+    (tmp_path / "requirements.txt").write_text(
+        f"nuntwist==0\n{REQUIREMENTS}", "utf-8-sig", newline="\r\n"
+    )
     template = (ROOT / "nuntwist/cli/domain/templates/activate-release").read_text()
     functions = re.findall(r"(?ms)^\w+\(\) \{$.*?^\}$", template)
     fake_pip = 'fake_pip() { for last; do :; done; [ "$last" = nuntwist==2 ]; }'
@@ -29,4 +31,9 @@ def test_only_an_unmet_requirement_causes_a_warning(tmp_path: Path) -> None:
         ["sh", "-euc", script], cwd=tmp_path, stderr=subprocess.STDOUT, text=True, timeout=LIMIT
     )
     unmet = re.findall("asks for (.*), but", output)
-    assert unmet == ["nuntwist[s3]==1", "nuntwist from a URL or a path", "nuntwist>=3"]
+    assert unmet == [
+        "nuntwist==0",
+        "nuntwist[s3]==1",
+        "nuntwist from a URL or a path",
+        "nuntwist>=3",
+    ]

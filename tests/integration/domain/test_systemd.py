@@ -197,6 +197,7 @@ def refuse_bad_releases(machine: Machine) -> None:
     changes = {
         "No matching distribution": "echo absent > requirements.txt",
         "conflict with those of nuntwist": "echo cronsim==1 > requirements.txt",
+        "is not UTF-8 text": "echo nuntwist | iconv -t UTF-16 > requirements.txt",
         "SyntaxError": "echo '(' >> functions.py",
         "v2 stays active": "sed -i 's/maxLength = 280/maxLength = 2/' rules.toml",
         "v2 is served again": "echo 'assert os.getuid() == 0' >> functions.py",

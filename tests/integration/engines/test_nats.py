@@ -219,6 +219,8 @@ async def test_only_a_valid_credentials_file_authenticates(tmp_path: Path) -> No
     with single(tmp_path, settings) as server:
         await works(f"{url_of(server.port)}?creds={file}")
         assert "Authorization Violation" in refusal(url_of(server.port))
+        file.write_text(file.read_text(), newline="\r\n")
+        assert "CRLF" in refusal(f"{url_of(server.port)}?creds={file}")
         file.write_text(SECRET)
         assert "creds" in refusal(f"{url_of(server.port)}?creds={file}")
 

@@ -190,7 +190,7 @@ def test_sighup_reloads_a_certificate_and_keeps_the_old_one_if_it_is_unusable(
     assert second != first
     assert shown("WebSocket") == second
     cert.write_bytes(b"rubbish")
-    hang_up(2, "its key or certificate cannot be used; the previous one stays in use")
+    hang_up(2, "be PEM files without a byte order mark; the previous one stays in use")
     key.unlink()
     hang_up(2, "no such file or directory; the previous one stays in use")
     assert shown("TCP") == shown("WebSocket") == second
@@ -285,7 +285,8 @@ def _refusal(cwd: Path, *options: str, **variables: str) -> str:
         (
             "NUN_TCP_ADDR",
             f"ssl:0:privateKey={__file__}",
-            f"Cannot listen on ssl:0:privateKey={__file__}: its key or certificate cannot be used.",
+            f"Cannot listen on ssl:0:privateKey={__file__}: its key and certificate must match,"
+            " and be PEM files without a byte order mark.",
         ),
         (
             "NUN_TCP_ADDR",

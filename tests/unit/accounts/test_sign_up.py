@@ -106,6 +106,9 @@ def test_serve_refuses_a_restriction_that_is_only_in_the_env_file(tmp_path: Path
     given = VALID | {"NUN_APP": str(tmp_path)}
     (tmp_path / ".env").write_text("not a variable")
     assert config.read(accounts_environment(given)).sign_up.is_open
+    (tmp_path / ".env").write_text("ACCOUNTS_SIGN_UP=closed", "utf-16")
+    with pytest.raises(CliError, match="Set ACCOUNTS_SIGN_UP in the environment"):
+        accounts_environment(given)
     for text in (
         "ACCOUNTS_SIGN_UP:closed",
         "A=${UNSET}\nACCOUNTS_SIGN_UP=closed",

@@ -169,7 +169,7 @@ def test_exec_refuses_a_line_break_inside_a_command(run: Run, net: Network, newl
 def test_exec_ignores_line_breaks_at_the_ends_of_a_command(
     run: Run, node: MemoryNode, newline: str
 ) -> None:
-    script = "|use-db d t;|set a 1|; |set b 2 2|;|".replace("|", newline)
+    script = "\ufeff|use-db d t;|set a 1|; |set b 2 2|;|".replace("|", newline)
     assert run("exec", script).status == 0
     assert node.post("use-db d t; get a; get b") == "empty;value 1\n;value 2 2\n"
 
@@ -502,6 +502,8 @@ SECRET = "0123456789abcdef0123456789abcdef"
 RSA_KEY = rsa.generate_private_key(65537, 2048)
 EC_KEY = ec.generate_private_key(ec.SECP256R1())
 PEM = serialization.Encoding.PEM
+OPEN_SSH = serialization.Encoding.OpenSSH
+SSH_FORMAT = serialization.PublicFormat.OpenSSH
 
 
 def public(key: Any) -> bytes:
@@ -571,6 +573,10 @@ ODD_CURVE = public(EC_KEY).replace(
         (public(ec.generate_private_key(ec.SECP521R1())), "P-256"),
         (public(ec.generate_private_key(ec.BrainpoolP256R1())), "neither an RSA nor an EC key"),
         (ODD_CURVE, "neither an RSA nor an EC key"),
+        (b"-----BEGIN CERTIFICATE-----\n", "holds a certificate"),
+        (b"".join(public(RSA_KEY).splitlines()[1:-1]), "this is a public key"),
+        (b"".join(public(EC_KEY).splitlines()[1:-1]), "this is a public key"),
+        (EC_KEY.public_key().public_bytes(OPEN_SSH, SSH_FORMAT), "this is a public key"),
         (b"-----BEGIN", "one to 16 signing keys"),
         # A parser that searched to the end of the file for each header would take an hour.
         (b"-----BEGIN PUBLIC KEY-----\n" * 30_000, "neither an RSA nor an EC key"),

@@ -60,7 +60,7 @@ def test_json_lines_create_a_new_database_that_needs_a_token(run: Run, fresh: Me
 def test_force_keeps_the_rules_unless_the_source_has_some(run: Run, fresh: MemoryNode) -> None:
     fresh.admin("create-db d tok")
     admin = memory_admin(fresh)
-    admin.set_rules("d", "# old")
+    admin.set_rules("d", "\ufeff# old")
     assert run(*HERE, "export", "--db", "d", "--all", "all").status == 0
     admin.set_rules("d", "# new")
     Path("x").write_text(LINES)
@@ -147,6 +147,15 @@ def test_another_encoding_is_named_as_the_cause(run: Run, encoding: str, value: 
     words = (*HERE, "import", "--db", "d", "--token", "t")
     is_refused(run(*words, "x"), "x is not UTF-8 text (line 1)")
     is_refused(run(*words, "--template", "{id}", "--firebase", "x"), "x is not UTF-8 text (line 1)")
+
+
+def test_force_refuses_empty_files_of_nundb(run: Run, fresh: MemoryNode) -> None:
+    fresh.admin("create-db d tok", "use-db d tok", "set a kept")
+    for ending in (import_sources.KEYS, import_sources.VALUES):
+        Path(f"d{ending}").touch()
+    refused = run(*HERE, "import", "--db", "d", "--force", "--token", "new", "--nundb-dir", ".")
+    is_refused(refused, "d-nun.data.keys has no keys")
+    assert fresh.post("use-db d tok; get a") == "empty;value kept\n"
 
 
 def test_files_of_windows_may_be_joined(run: Run, fresh: MemoryNode) -> None:
