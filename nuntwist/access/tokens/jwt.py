@@ -24,7 +24,8 @@ The claims of a token:
 - ``exp``: when the token expires, in seconds since 1970; ``nbf``, optional: when it becomes valid;
 - ``permissions``, optional: a list as in ``set-permissions``, which replaces the user's list;
 - ``roles``, optional: a list of the names of roles;
-- ``aud``, optional: must contain ``nuntwist``.
+- ``aud``, optional: must contain ``nuntwist``;
+- ``sts``, optional: must not be ``pending``, which marks an unfinished sign-in at Clerk.
 
 In a database with rules, a token without ``permissions`` logs in a visitor. Its ``sub`` may then be
 any text, and its ``roles`` apply. After the rules are removed, such a token is refused.

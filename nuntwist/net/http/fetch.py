@@ -15,8 +15,10 @@ from treq.client import HTTPClient
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 from twisted.web.client import Agent, HTTPConnectionPool
+from twisted.web.http_headers import Headers
 from twisted.web.iweb import IResponse
 
+from nuntwist import __version__
 from nuntwist.access.tokens.openid import FetchError, may_follow
 from nuntwist.base.clock import cancel_timer
 
@@ -26,6 +28,8 @@ MAX_DOCUMENT: Final = 256 << 10
 """The maximum bytes that a fetch may receive, including headers and redirects. The same limit
 applies after decompression."""
 MAX_REDIRECTS: Final = 3
+USER_AGENT: Final = f"nuntwist/{__version__}"
+"""Some firewalls, such as that of AWS with its common rules, block requests without this header."""
 _REDIRECTS: Final = (301, 302, 303, 307, 308)
 _TOO_LARGE: Final = f"the response has more than {MAX_DOCUMENT} bytes"
 _GZIP: Final = b"\x1f\x8b"
@@ -111,11 +115,12 @@ async def _get(agent: Any, url: str) -> bytes:
     for _ in range(MAX_REDIRECTS + 1):
         if not may_follow(source, url):
             raise FetchError(f"{url!r} is not a URL with https")
+        headers = Headers({"User-Agent": [USER_AGENT]})
         if ":" in (urlsplit(url).hostname or ""):
             # treq rejects a URL with an IPv6 address.
-            response = await agent.request(b"GET", url.encode())
+            response = await agent.request(b"GET", url.encode(), headers)
         else:
-            response = await client.get(url, allow_redirects=False)
+            response = await client.get(url, headers=headers, allow_redirects=False)
         if response.code == 200:
             return _unzipped(await content(response))
         locations = response.headers.getRawHeaders("location")

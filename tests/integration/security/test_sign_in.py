@@ -22,6 +22,7 @@ from twisted.internet import reactor
 from twisted.internet.threads import deferToThread
 from websockets.sync.client import connect
 
+from nuntwist import __version__
 from nuntwist.access.tokens.openid import FetchError
 from nuntwist.net.http.fetch import MAX_DOCUMENT, fetch
 from tests.support.memory_nodes.rules import QA
@@ -54,8 +55,10 @@ class Handler(StreamRequestHandler):
     def handle(self) -> None:
         with contextlib.suppress(OSError):
             start, repeated = RESPONSES[self.rfile.readline().split()[1].decode()]
-            while self.rfile.readline().strip():
-                pass
+            headers = list(iter(lambda: self.rfile.readline().strip(), b""))
+            if f"User-Agent: nuntwist/{__version__}".encode() not in headers:
+                # The common rules of AWS's firewall block a request without this header.
+                start, repeated = b"HTTP/1.1 403 Forbidden\r\n\r\n", b""
             self.wfile.write(start)
             while repeated:
                 self.wfile.write(repeated)

@@ -201,6 +201,7 @@ def test_a_token_without_a_valid_signature_is_refused(token: str, keys: str | No
         ({"db": ["e", 1]}, "the token is for another database"),
         ({"db": None}, "the token is for another database"),
         ({"aud": "shop"}, "the token is for an audience other than nuntwist"),
+        ({"sts": "pending"}, "the user has not finished signing in: sts of the token is pending"),
         ({"sub": None}, "sub of the token is not a valid user name"),
         ({"sub": 7}, "sub of the token is not a valid user name"),
         ({"sub": ""}, "sub of the token is not a valid user name"),

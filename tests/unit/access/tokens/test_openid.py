@@ -52,6 +52,7 @@ SHAPES: dict[str, dict[str, Any]] = {
         "aud": None,
         "azp": "https://example.com",
         "nbf": NOW - 10,
+        "sts": "active",
     },
     "supabase": {
         "iss": "https://PROJECT.supabase.co/auth/v1",
@@ -106,6 +107,16 @@ def test_the_rules_of_the_guide_accept_the_tokens_of_each_provider(name: str) ->
     source = "entra:TENANT" if name == "entra" else name
     assert (response["user"], response["rights"]) == (f"{source}:{claims['sub']}", "rules")
     assert response["roles"] == (["moderator"] if "roles." in table else [])
+
+
+def test_a_token_of_an_unfinished_sign_in_is_refused_at_a_login_and_at_a_renewal() -> None:
+    site = Scene()
+    signed_in = site.node.page()
+    assert signed_in.call("login", database="d", token=token(sts="active"))["user"] == "acme:ann"
+    for page in (site.node.page(), signed_in):
+        response = page.call("login", database="d", token=token(sts="pending"))
+        assert kind(response) == "unauthorized"
+        assert "the user has not finished signing in" in response["message"]
 
 
 @pytest.mark.parametrize(
