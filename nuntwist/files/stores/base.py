@@ -17,6 +17,8 @@ from nuntwist.errors import StorageUnavailable
 OWNER_MARKER: Final = "owner.marker"
 """The path of the marker within its store."""
 UNFINISHED: Final = "unfinished"
+BLOCK_BYTES: Final = 1 << 20
+"""S3 stages an upload in blocks of this size, and rewrites a block for each chunk within it."""
 
 
 class NoRoom(StorageUnavailable):

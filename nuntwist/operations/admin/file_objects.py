@@ -12,12 +12,14 @@ from twisted.internet.defer import Deferred
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import CommandError, StorageUnavailable, storage_unavailable
+from nuntwist.files.stores.base import BLOCK_BYTES
 from nuntwist.files.sweep import Sweeper, SweepRun
 from nuntwist.files.transfers import FileTransfers
 from nuntwist.operations.common import named, names_in
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
+from nuntwist.storage.backups.block_buffer import FileChunk
 from nuntwist.storage.backups.restore import Restore
 from nuntwist.storage.backups.transfers import Transfers
 from nuntwist.storage.backups.validation import is_name
@@ -141,16 +143,19 @@ class Objects:
             raise CommandError(b"the chunk is outside the file")
         self.files.check_room(size - offset)
 
-        def append() -> int:
+        def append(chunk: FileChunk) -> int:
             objects = self.files.store
-            if not offset and objects.size(name, file_id) not in (None, size):
+            if not chunk.offset and objects.size(name, file_id) not in (None, size):
                 # Discard a truncated object, because the store would not replace it.
                 objects.delete(name, file_id)
-            return objects.append(name, file_id, offset, data, size)
+            return objects.append(name, file_id, chunk.offset, chunk.data, size)
 
         async def store() -> Written:
+            received = FileChunk(name, file_id, size, offset, data)
+            if (chunk := restore.blocks.add(received, BLOCK_BYTES)) is None:
+                return Written(None, (str(received.end),))
             async with self.sweeper.deleting:
-                reached: int = await self.files.in_thread(append)
+                reached: int = await self.files.in_thread(append, chunk)
             if reached == size:
                 restore.objects[name, file_id] = size
             return Written(None, (str(reached),))

@@ -13,6 +13,7 @@ Read the modules in this order:
 - ``restore``: writes the entries into hidden databases, and then names them all in one log record.
   Either all databases appear, or none.
 - ``credentials``: keeps the token, users, permissions and signing keys of an existing database.
+- ``block_buffer``: joins the chunks of a restored file into the blocks of the file store.
 - ``unloading``: frees the memory of the databases that an offline restore replaces.
 - ``merged_files``: keeps a merge from taking a file from a key that it leaves alone.
 - ``selection``: picks keys from an archive, and renames a database, for the CLI.

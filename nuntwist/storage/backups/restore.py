@@ -73,6 +73,7 @@ from nuntwist.errors import CommandError, CorruptData, ErrorKind, shorten
 from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.classic.fixed_texts import DATABASE_EXISTS
 from nuntwist.scheduling.scheduler import Scheduler
+from nuntwist.storage.backups.block_buffer import BlockBuffer
 from nuntwist.storage.backups.credentials import LeftOut, copy_credentials, is_credential
 from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, DatabaseHead
 from nuntwist.storage.backups.merged_files import MergedFiles
@@ -169,6 +170,7 @@ class Restore:
     :ivar left_out: the report of what was not restored.
     :ivar objects: the sizes of the objects that are known to be stored, by database name and id.
         The record of a file is restored only if its object is among them.
+    :ivar blocks: holds the received bytes of an object until they fill a block of the file store.
     """
 
     _logger = Logger()
@@ -196,6 +198,7 @@ class Restore:
         self._keeps_rules = MODES[mode].keeps_rules
         self.left_out = LeftOut()
         self.objects: dict[tuple[bytes, str], int] = {}
+        self.blocks = BlockBuffer()
         # For the mode "missing": the archived TTLs and owners of the keys of the current database,
         # and whether an ordinary key was read yet. The TTLs and owners must come first.
         self._archived_lifetimes: dict[bytes, StoredLifetime | None] = {}
