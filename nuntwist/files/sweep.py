@@ -98,6 +98,9 @@ class Sweeper(NodePart):
         self._has_stopped = False
         self._has_sampled = False
         self._is_owner = False
+        self._sweep_failure: str | None = None
+        # The object of a failed deletion has no record, so the next sweeps succeed without it.
+        self._deletion_failure: str | None = None
         self._started_ms = int(self._clock.wall() * 1000)
         self._pipeline.state.feed.of_keys.append((FILE_PREFIX, self._on_record))
 
@@ -120,6 +123,13 @@ class Sweeper(NodePart):
         """End the sweep at its next step."""
         self._has_stopped = True
         cancel_timer(self._timer)
+
+    def warnings(self) -> list[str]:
+        """Say why unused files are still in the store."""
+        reason = self._sweep_failure or self._deletion_failure
+        if reason is None or self._journal.not_primary is not None:
+            return []
+        return [f"unused files cannot be deleted: {reason}; fix that, and run nun-db files purge"]
 
     def hold(self, name: bytes) -> None:
         """Delete nothing for ``HOLD_SECONDS``, or until :meth:`release` is called with this name.
@@ -154,6 +164,8 @@ class Sweeper(NodePart):
             sweep.grace = 0
             sweep.finds_orphans = False
             await self._sweep(database, sweep)
+            self._sweep_failure = None
+            self._deletion_failure = None
         return sweep
 
     async def discard(self, database: StoredDatabase, file_ids: list[str]) -> SweepRun:
@@ -210,7 +222,9 @@ class Sweeper(NodePart):
         try:
             async with self._sweeping:
                 await self._sweep_all()
+            self._sweep_failure = None
         except StorageUnavailable as error:
+            self._sweep_failure = str(error)
             _logger.warn("files cannot be deleted: {error}; check NUN_FILES", error=error)
         except CommandError as error:
             _logger.info("the sweep of files is postponed: {error}", error=error)
@@ -323,7 +337,12 @@ class Sweeper(NodePart):
         await self._commit()
         for file_id, size in removed.items():
             self._check_primary()
-            await self._files.in_thread(self._files.store.delete, database.name, file_id)
+            try:
+                await self._files.in_thread(self._files.store.delete, database.name, file_id)
+            except StorageUnavailable as error:
+                self._deletion_failure = str(error)
+                raise
+            self._deletion_failure = None
             sweep.deleted += 1
             sweep.size += size
 

@@ -33,6 +33,7 @@ from nuntwist.errors import (
 from nuntwist.files.checksum import Checksum
 from nuntwist.files.signing import receipt_of
 from nuntwist.files.stores import FileStore, MissingObject, NoRoom
+from nuntwist.storage.failures import FailureStreak
 
 FILE_THREADS: Final = 8
 MAX_WAITING: Final = 8_192
@@ -65,6 +66,21 @@ class FileTransfers(NodePart):
         self._throttle = LogThrottle()
         self._refusal = ""
         self._checksums = Recent[str, Checksum](MAX_CACHED_CHECKSUMS)
+        self._upload_failures = FailureStreak(clock)
+
+    @property
+    def has_stopped_storing(self) -> bool:
+        """Whether uploads fail for a reason that needs an operator."""
+        return self._recent_failures().needs_operator
+
+    def warnings(self) -> list[str]:
+        """Say why the store has failed the latest upload."""
+        reason = self._recent_failures().reason
+        return [f"the latest upload of a file has failed: {reason}"] if reason else []
+
+    def _recent_failures(self) -> FailureStreak:
+        self._upload_failures.expire()
+        return self._upload_failures
 
     def refuse_uploads(self, reason: str) -> None:
         """Store no more chunks, because this node's store must not be used."""
@@ -121,7 +137,7 @@ class FileTransfers(NodePart):
                 _record(database, file_id)
                 return self.store.append(database.name, file_id, offset, data, size)
 
-            next_offset = await self._run(address, append, is_admitted)
+            next_offset = await self._store_chunk(address, append, is_admitted)
             self._counters.file_bytes_received += len(data)
             if next_offset != size:
                 return next_offset, None
@@ -131,6 +147,19 @@ class FileTransfers(NodePart):
             return size, receipt_of(database, file_id, checksum)
 
         return Deferred.fromCoroutine(receive())
+
+    async def _store_chunk(self, address: str, append: Callable[[], int], is_admitted: bool) -> int:
+        """Like :meth:`_run`, but also record for the node's status whether the store works."""
+        start = partial(self._in_thread, append)
+        try:
+            next_offset: int = await self._limiter.run(address, start, is_admitted=is_admitted)
+        except StorageUnavailable as error:
+            # A smaller file may still fit.
+            if not isinstance(error, NoRoom):
+                self._recent_failures().add(error)
+            raise self._report(error) from None
+        self._upload_failures.end()
+        return next_offset
 
     async def _compute_checksum(self, name: bytes, file_id: str, size: int, address: str) -> str:
         """Read a complete object back, because other nodes may have received some of its chunks.

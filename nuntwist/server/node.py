@@ -475,6 +475,8 @@ class Node:
                 journal=self.journal,
                 scheduler=self.pipeline.scheduler,
                 snapshots=self.snapshots,
+                files=self.files,
+                sweeper=self.sweeper,
                 counters=self.counters,
                 info=self.info,
                 workers=workers,

@@ -7,6 +7,7 @@ Read in this order:
 
 - ``data_directory``  the data directory, and an in-memory substitute that can inject faults
 - ``volumes``         checks that a directory in a container is on a volume
+- ``failures``        tells a failure that needs an operator from one that may pass
 - ``oplog/``          the operation log
 - ``snapshots/``      when snapshots are taken, and where they are stored
 - ``recovery``        rebuilds the state at startup from the snapshots and the log

@@ -13,10 +13,8 @@ multipart upload. Either way a conditional request creates the object, so it is 
 
 from __future__ import annotations
 
-from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from hashlib import md5
 from io import BytesIO
 from itertools import islice
 from math import ceil
@@ -25,6 +23,7 @@ from typing import Any, Final
 from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files.stores.base import (
+    BLOCK_BYTES,
     OWNER_MARKER,
     UNFINISHED,
     MissingObject,
@@ -34,7 +33,6 @@ from nuntwist.files.stores.base import (
 )
 from nuntwist.storage.snapshots.stores.s3 import Prefix
 
-BLOCK_BYTES: Final = 1 << 20
 MIN_PART_BLOCKS: Final = 5
 MAX_PARTS: Final = 10_000
 """S3 sets this limit and the one above."""
@@ -137,11 +135,8 @@ class S3Store(Prefix):
             if size <= part_bytes(size):
                 self.put(name, part, IfNoneMatch="*")
             else:
-                checksum = b64encode(md5(part.getvalue(), usedforsecurity=False).digest()).decode()
                 with self._multipart(name, staged) as upload:
-                    self._client.upload_part(
-                        **upload, PartNumber=index + 1, Body=part, ContentMD5=checksum
-                    )
+                    self._client.upload_part(**upload, PartNumber=index + 1, Body=part)
                     if end == size:
                         end = self._complete(upload, staged, size)
         self.remove([f"{staged}-{offset}" for offset in offsets])

@@ -48,6 +48,7 @@ from nuntwist.errors import (
 )
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 from nuntwist.scheduling.scheduler import Scheduler
+from nuntwist.storage.failures import FailureStreak
 from nuntwist.storage.snapshots.checks import SnapshotChecks
 from nuntwist.storage.snapshots.contents import (
     ENTRY_BYTES,
@@ -68,8 +69,6 @@ MAX_DELTAS = 1_000
 snapshot is written, however small the deltas are."""
 COMMITTING = 2
 """The number of snapshots taken concurrently, so that one is flushed while the next is written."""
-FAILING_SECONDS = 300.0
-"""The storage of a plugin counts as stopped when it has failed for this long."""
 _FULL_LOG = 8
 """The log refuses writes at this multiple of ``Limits.replay``, which is a quarter of
 NUN_MAX_OP_LOG_SIZE."""
@@ -107,9 +106,7 @@ class Snapshotter(NodePart):
         self._taken_at = 0
         # Whether the storage has failed to remove the snapshots from before a full sync.
         self._has_obsolete = False
-        self._last_error: str | None = None
-        # When the first round failed after the last successful one; None if none has.
-        self._failing_since: float | None = None
+        self._failures = FailureStreak(self._clock)
         self.checks: SnapshotChecks | None = None
         self._disk = disk_storage_of(self._storage)
         if self._disk is not None:
@@ -134,24 +131,26 @@ class Snapshotter(NodePart):
 
     @property
     def why_not_saving(self) -> str | None:
-        """Why no snapshot leaves this node until an operator acts; None if there is no such
-        reason. A failure that may pass by itself, such as an outage of S3, does not count."""
+        """Why this node must not write to its bucket or its storage; None if it may."""
         return self.suspension or (None if self.bucket is None else self.bucket.conflict)
 
     @property
-    def is_plugin_failing(self) -> bool:
-        """Whether the storage of a plugin has failed for ``FAILING_SECONDS``. Unlike an outage of
-        S3, that leaves the node without any new snapshot, so its log fills up."""
-        if isinstance(self._storage, DiskStorage) or self._failing_since is None:
-            return False
-        return self._clock.seconds() - self._failing_since >= FAILING_SECONDS
+    def has_stopped_saving(self) -> bool:
+        """Whether snapshots are not written or not uploaded, for a reason that needs an operator.
+        A short outage does not count."""
+        return self.why_not_saving is not None or self._failures.needs_operator
 
     def warnings(self) -> list[str]:
-        """Say why the snapshots are not written or not uploaded."""
+        """Say why the snapshots are not written, not uploaded or not deleted."""
         if reason := self.why_not_saving:
             verb = "written" if self.is_storage_suspended else "uploaded"
             return [f"snapshots are not {verb}: {reason}"]
-        return [f"the latest snapshot has failed: {self._last_error}"] if self._last_error else []
+        warnings = []
+        if reason := self._failures.reason:
+            warnings.append(f"the latest snapshot has failed: {reason}")
+        if self.bucket is not None and (reason := self.bucket.deletion_failure):
+            warnings.append(f"old snapshots cannot be deleted: {reason}")
+        return warnings
 
     # -- starting a round --------------------------------------------------------------------
 
@@ -339,7 +338,7 @@ class Snapshotter(NodePart):
         return [d for d in self._catalogue.by_id.values() if d.last_index > d.saved_index]
 
     def _failed(self, reason: Failure) -> None:
-        error = reason.value
+        error: Any = reason.value
         self._counters.snapshots_failed += 1
         self._counters.prefix_taken = bool(self.bucket and self.bucket.conflict)
         reason.trap(StorageUnavailable)
@@ -350,9 +349,7 @@ class Snapshotter(NodePart):
                 error=str(error),
             )
         else:
-            self._last_error = str(error)
-            if self._failing_since is None:
-                self._failing_since = self._clock.seconds()
+            self._failures.add(error)
             self._logger.error(
                 "a snapshot could not be written, the previous one stays: {error}", error=str(error)
             )
@@ -376,8 +373,7 @@ class Snapshotter(NodePart):
             await self.checks.repair(self._write_bases)
         is_uploaded = self.suspension is None
         await self._storage.finish_round()
-        self._last_error = None
-        self._failing_since = None
+        self._failures.end()
         self._counters.prefix_taken = False
         self._counters.snapshot_seconds = self._scheduler.seconds() - began
         # A round without its upload protects nothing from the loss of the machine.

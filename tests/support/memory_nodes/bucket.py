@@ -26,6 +26,9 @@ class Bucket(Prefix):
         self.history.append(dict(self.objects))
         return "tag"
 
+    def ignores_conditions(self) -> bool:
+        return False
+
     def remove(self, names: Any) -> None:
         for name in names:
             del self.objects[name]

@@ -12,5 +12,6 @@ manifest lists are removed later.
 - ``inspect``: verifies these files without loading them.
 - ``s3``: copies these files to a bucket after each round of snapshots, and downloads them for a
   node that has lost its data directory.
+- ``s3_compatibility``: adapts every S3 client to the differences between the services.
 - ``heartbeat``: keeps a new node from taking the prefix of a node that is running.
 """

@@ -67,6 +67,7 @@ class PrefixHeartbeat:
         self._sleep = sleep
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
+        self._has_claimed = False
 
     def claim(self) -> None:
         """Wait until no other node runs on the prefix, and write the object. This blocks.
@@ -86,6 +87,7 @@ class PrefixHeartbeat:
             # The request has succeeded if only its response was lost.
             if found[0] != content:
                 raise self._in_use() from None
+        self._has_claimed = True
 
     def require_no_other_node(self) -> None:
         """Like :meth:`claim`, but write nothing, and do not wait after a crash of this node."""
@@ -136,7 +138,8 @@ class PrefixHeartbeat:
         :param is_owner: returns whether this node may write to the prefix.
         :param wait_for_stop: blocks for up to a number of seconds; returns whether the node stops.
         """
-        is_stopping = False
+        # A claim has just written the object, and some services allow one write a second to a key.
+        is_stopping = self._has_claimed and wait_for_stop(BEAT_SECONDS)
         while not is_stopping:
             if is_owner():
                 with suppress(StorageUnavailable):

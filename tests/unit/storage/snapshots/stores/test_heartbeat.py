@@ -168,6 +168,14 @@ def test_a_node_leaves_the_object_alone_if_the_prefix_may_be_of_another(state: s
     assert place.history == []
 
 
+def test_the_first_beat_after_a_claim_waits() -> None:
+    place = Place()
+    heartbeat = PrefixHeartbeat(place)
+    heartbeat.claim()
+    heartbeat.run(lambda: True, wait_for_stop=lambda seconds: True)
+    assert [list(objects) for objects in place.history] == [[RUNNING], []]
+
+
 def test_the_object_changes_every_ten_seconds_also_after_a_failure() -> None:
     place = Place()
     failing = Mock(side_effect=StorageUnavailable("there is no connection"))

@@ -6,6 +6,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
+from io import BytesIO
 from itertools import count
 from pathlib import Path
 from typing import Any, Self
@@ -20,7 +21,6 @@ from botocore.exceptions import (
     ResponseStreamingError,
     UnknownEndpointError,
 )
-from moto.server import ThreadedMotoServer
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 
 from nuntwist.base.log_entry import NO_EPOCH
@@ -28,8 +28,11 @@ from nuntwist.cli import main
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import DiskFiles
+from nuntwist.storage.failures import FAILING_SECONDS
 from nuntwist.storage.snapshots.checks import VERIFIED, VERIFY_SECONDS
+from nuntwist.storage.snapshots.stores import s3_compatibility
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
+from nuntwist.storage.snapshots.stores.heartbeat import RUNNING, PrefixHeartbeat
 from nuntwist.storage.snapshots.stores.manifest import KNOWN, decode
 from nuntwist.storage.snapshots.stores.s3 import (
     MANIFEST,
@@ -40,11 +43,13 @@ from nuntwist.storage.snapshots.stores.s3 import (
 )
 from nuntwist.testing import MemoryNode, MemoryOplog
 from nuntwist.testing.conformance.storage import Found, done, entries, header, load, split
+from tests.support.memory_nodes.memory_client import memory_admin
 from tests.support.memory_nodes.restarts import snapshot
 from tests.support.memory_nodes.saved_snapshots import save_parts
 from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
+from tests.support.servers import strict_s3
+from tests.support.servers.strict_s3 import BUCKET, StrictS3, refuse_deletions, refuse_writes
 
-BUCKET = "snapshots"
 NUMBERS = count(1)
 
 
@@ -54,15 +59,15 @@ def _no_real_network() -> None:
 
 
 @pytest.fixture(scope="module")
-def client() -> Iterator[Any]:
-    server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
-    server.start()
-    host, port = server.get_host_and_port()
-    created = connect(f"http://{host}:{port}", "key-id", "secret", inflight=4, retries=1)
-    created.create_bucket(Bucket=BUCKET)
-    yield created
-    created.close()
-    server.stop()
+def service() -> Iterator[StrictS3]:
+    with strict_s3.running() as running:
+        yield running
+
+
+@pytest.fixture
+def client(service: StrictS3) -> Any:
+    service.reset()
+    return service.client
 
 
 class Requests:
@@ -97,7 +102,8 @@ class Requests:
         if self.refused.get(name, 0):
             self.refused[name] -= 1
             raise EndpointConnectionError(endpoint_url=request.url)
-        if self.lost.get(name, 0):
+        # The server refuses a quoted ETag, so only the attempt without quotes can succeed.
+        if self.lost.get(name, 0) and b'"' not in request.headers.get("If-Match", b""):
             self.lost[name] -= 1
             self._client._endpoint.http_session.send(request)
             raise ConnectionClosedError(endpoint_url=request.url)
@@ -160,7 +166,8 @@ def take_round(storage: DiskStorage, index: int, changed: list[int] | None = Non
 def test_only_changed_partitions_are_uploaded(place: Place, requests: Requests) -> None:
     """The request counts are the ones that docs/operations/s3.md states."""
     storage = place.opened(SimulatedFiles())
-    assert requests.counts == {"GetObject": 2, "ListObjectsV2": 1}
+    probe = {"PutObject": 2, "DeleteObjects": 1}
+    assert requests.counts == {"GetObject": 2, "ListObjectsV2": 1, **probe}
     for changed, counts in (
         (None, {"PutObject": 4}),
         ([1], {"PutObject": 3, "DeleteObjects": 1}),
@@ -255,6 +262,7 @@ def test_the_next_round_succeeds_after_the_response_to_an_upload_was_lost(
         requests.lost["PUT manifest"] = 2
         with pytest.raises(StorageUnavailable, match="cannot be written"):
             take_round(storage, index)
+        requests.lost.clear()
         # The upload has in fact succeeded.
         assert place.in_bucket()[0][0].index == index
         if restarted:
@@ -553,3 +561,120 @@ def test_a_new_node_can_set_aside_a_database_of_a_damaged_bucket(
     # A primary must send such a node all data, and not just continue its log.
     monkeypatch.setattr("nuntwist.testing.Node", partial(Node, is_new=True))
     assert MemoryNode(MemoryOplog(), storage).oplog.last.epoch == NO_EPOCH
+
+
+# -- the differences between services --------------------------------------------------------------
+
+
+def status(node: MemoryNode) -> tuple[bool, str]:
+    """Return whether the snapshots of a node need an operator, and its warnings."""
+    state = memory_admin(node).status()
+    return state["not_saving"], "; ".join(state["warnings"])
+
+
+def write_and_upload(node: MemoryNode) -> None:
+    node.admin("use-db d t", "increment n").ask("snapshot true d")
+
+
+def test_the_retry_without_quotes_is_still_conditional(place: Place) -> None:
+    old_tag = place.objects.put("k", BytesIO(b"1"))
+    place.objects.put("k", BytesIO(b"2"), IfMatch=old_tag)
+    with pytest.raises(StorageUnavailable, match="it was changed meanwhile"):
+        place.objects.put("k", BytesIO(b"3"), IfMatch=old_tag)
+    assert place.objects.get("k")[0] == b"2"  # type: ignore[index]  # The object exists.
+
+
+def test_the_successor_of_a_crashed_node_replaces_its_heartbeat(place: Place) -> None:
+    place.put(RUNNING, b"crashed")
+    PrefixHeartbeat(place.objects, sleep=lambda seconds: None).claim()
+    assert place.objects.get(RUNNING)[0] != b"crashed"  # type: ignore[index]  # It exists.
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_a_service_that_ignores_conditions_can_be_read_but_not_written(
+    place: Place, service: StrictS3, is_new: bool
+) -> None:
+    files = SimulatedFiles()
+    held = take_round(place.opened(files), 5)
+    service.ignores_conditions = True
+    with pytest.raises(StartError, match="ignores If-Match on writes"):
+        place.opened(SimulatedFiles() if is_new else files, is_new)
+    assert place.in_bucket() == held
+    assert len(place.names()) == 4
+
+
+def test_a_write_is_repeated_after_the_status_429(
+    place: Place, service: StrictS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(s3_compatibility, "RATE_LIMIT_SECONDS", 0.0)
+    responses = [None, *[strict_s3.error(429, "TooManyRequests")] * 3]
+    service.fault = lambda request: responses.pop()
+    with pytest.raises(StorageUnavailable, match="TooManyRequests"):
+        place.objects.put("k", BytesIO(b"1"))
+    place.objects.put("k", BytesIO(b"1"))
+    assert not responses
+
+
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [
+        ((403, "InvalidAccessKeyId"), "the access key id is not known"),
+        ((403, "AccessDenied", "not authorized to perform: kms:Decrypt on"), "kms:Decrypt for"),
+        ((400, "KMS.DisabledException"), "KMS.DisabledException"),
+        ((400, "ExpiredToken"), "the credentials have expired"),
+        ((404, "NoSuchBucket"), "the bucket does not exist"),
+        ((412, "PreconditionFailed"), "it was changed meanwhile"),
+        ((501, "NotImplemented"), "conditional writes are needed"),
+    ],
+)
+def test_a_refused_upload_needs_an_operator_at_once(
+    place: Place, service: StrictS3, error: Any, reason: str
+) -> None:
+    node, _ = uploaded(place, SimulatedFiles(), MemoryOplog())
+    service.fault = refuse_writes(*error)
+    write_and_upload(node)
+    is_stopped, warnings = status(node)
+    assert is_stopped
+    assert reason in warnings
+    service.reset()
+    write_and_upload(node)
+    assert status(node) == (False, "")
+
+
+@pytest.mark.parametrize("error", [(507, "InsufficientStorage"), (409, "OperationAborted")])
+def test_an_outage_needs_an_operator_after_five_minutes(
+    place: Place, service: StrictS3, error: Any
+) -> None:
+    node, _ = uploaded(place, SimulatedFiles(), MemoryOplog())
+    service.fault = refuse_writes(*error)
+    for seconds, is_stopped in ((FAILING_SECONDS - 1, False), (1, True)):
+        write_and_upload(node)
+        node.clock.advance(seconds)
+        assert status(node)[0] == is_stopped
+    service.reset()
+    write_and_upload(node)
+    assert status(node) == (False, "")
+
+
+def test_a_failed_deletion_shows_in_the_status_and_is_repeated_without_a_change(
+    place: Place, service: StrictS3
+) -> None:
+    node, base = uploaded(place, SimulatedFiles(), MemoryOplog())
+    service.fault = refuse_deletions("AccessDenied")
+    write_and_upload(node)
+    is_stopped, warnings = status(node)
+    assert not is_stopped
+    assert warnings.startswith("old snapshots cannot be deleted: s3://")
+    service.reset()
+    # Another node may be about to list this partition in a manifest.
+    foreign = "database-9-0123456789abcdef-00.part"
+    place.put(foreign, b"")
+    node.node.snapshots.take_changed()
+    node.settle()
+    assert status(node) == (False, "")
+    assert {base, foreign} & set(place.names()) == {foreign}
+
+
+def test_the_deletion_of_a_missing_object_is_no_failure(place: Place, service: StrictS3) -> None:
+    service.fault = refuse_deletions("NoSuchKey")
+    place.objects.remove(["k"])
