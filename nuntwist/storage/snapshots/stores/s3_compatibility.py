@@ -66,7 +66,7 @@ def _retry_without_quotes(request_dict: dict[str, Any], response: Any, **_: obje
 def _retry_after_rate_limit(
     retries: int, attempts: int, response: Any, **_: object
 ) -> float | None:
-    """Repeat a request after the status 429. botocore recognises only Amazon's error codes."""
+    """Repeat a request after the status 429, which botocore does too early or not at all."""
     is_limited = _status_of(response) == HTTPStatus.TOO_MANY_REQUESTS
     return RATE_LIMIT_SECONDS if is_limited and attempts <= retries else None
 

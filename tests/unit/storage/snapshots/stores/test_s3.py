@@ -10,6 +10,7 @@ from io import BytesIO
 from itertools import count
 from pathlib import Path
 from typing import Any, Self
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import (
@@ -30,7 +31,6 @@ from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.failures import FAILING_SECONDS
 from nuntwist.storage.snapshots.checks import VERIFIED, VERIFY_SECONDS
-from nuntwist.storage.snapshots.stores import s3_compatibility
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.heartbeat import RUNNING, PrefixHeartbeat
 from nuntwist.storage.snapshots.stores.manifest import KNOWN, decode
@@ -603,16 +603,17 @@ def test_a_service_that_ignores_conditions_can_be_read_but_not_written(
     assert len(place.names()) == 4
 
 
-def test_a_write_is_repeated_after_the_status_429(
+def test_a_write_is_repeated_a_second_after_the_status_429(
     place: Place, service: StrictS3, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(s3_compatibility, "RATE_LIMIT_SECONDS", 0.0)
+    delays: list[float] = []
+    monkeypatch.setattr("botocore.endpoint.time", Mock(sleep=delays.append))
     responses = [None, *[strict_s3.error(429, "TooManyRequests")] * 3]
     service.fault = lambda request: responses.pop()
     with pytest.raises(StorageUnavailable, match="TooManyRequests"):
         place.objects.put("k", BytesIO(b"1"))
     place.objects.put("k", BytesIO(b"1"))
-    assert not responses
+    assert (responses, delays) == ([], [1.0, 1.0])
 
 
 @pytest.mark.parametrize(
