@@ -38,7 +38,7 @@ PAGES = sorted(
         ROOT / "examples" / "README.md",
         ROOT / "nuntwist" / "web" / "README.md",
         *(ROOT / "benchmarks").glob("*.md"),
-        ROOT / "tests/recorded/format_versions" / "README.md",
+        *ROOT.glob("tests/recorded/*/README.md"),
     ]
 )
 LINK = re.compile(r"\]\((?!https?:)([^)#\s]+)(?:#[^)]*)?\)")

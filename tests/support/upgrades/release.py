@@ -28,7 +28,12 @@ def previous_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if not (ROOT / ".git").exists() or (ROOT / ".git/shallow").exists():
         pytest.skip("this checkout lacks the history of the repository")
     folder = tmp_path_factory.mktemp("previous-release")
-    command = ["git", "archive", PREVIOUS_RELEASE, "nuntwist", "twisted", CROWD]
+    extract_commit(PREVIOUS_RELEASE, folder, CROWD)
+    return folder
+
+
+def extract_commit(commit: str, folder: Path, *more_paths: str) -> None:
+    """Put the packages of a commit into a folder, which can then be the ``PYTHONPATH``."""
+    command = ["git", "archive", commit, "nuntwist", "twisted", *more_paths]
     archive = subprocess.check_output(command, cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
-    return folder

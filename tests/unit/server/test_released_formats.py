@@ -1,7 +1,7 @@
 """A node reads the files that each release has written. Never regenerate those files.
 
-Each folder of tests/recorded/releases has a data directory and a backup of a linked database
-with rules.
+These are the data directories and the backups of a linked database with rules.
+tests/recorded/releases/README.md describes them, and the samples that need real processes.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from tests.support.memory_nodes.restarts import snapshot, start, state, using
 
 VALUES = {"cards/1": {"text": "tea"}, "later": 1, "offer": 1, "price": 5, "sold": 5}
 FORMATS = Path(__file__).parents[2] / "recorded/releases"
-releases = pytest.mark.parametrize("release", sorted(FORMATS.iterdir()), ids=lambda one: one.name)
+RELEASES = sorted(data.parent for data in FORMATS.glob("*/data"))
+releases = pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
 
 
 def check_database(node: MemoryNode) -> None:
