@@ -60,8 +60,8 @@ def prefix() -> str:
     return token_hex(4)
 
 
-def succeed(*arguments: str | Path, **variables: str) -> None:
-    status, output = nun_db(*arguments, **variables)
+def succeed(*arguments: str | Path, text: str = "", **variables: str) -> None:
+    status, output = nun_db(*arguments, text=text, **variables)
     assert status == 0, output
 
 
@@ -72,6 +72,14 @@ def write_more(node_url: str, expected: dict[str, Any]) -> None:
         if "photos/1" in expected["shop"]["keys"]:
             db.upload("photos/1", b"a new file")
         assert db.get("cards/1") == {"title": "tea", "votes": 5}
+
+
+def add_accounts(port: int, settings: dict[str, str]) -> dict[str, str]:
+    """Add an account by a sign-up, and one whose id needs migration 0002. Return their ids."""
+    long_id = "x" * 100
+    succeed("accounts", "import", "-", text=f"email,id\nlong@example.com,{long_id}\n", **settings)
+    new_id = accounts.sign_up(port, "new@example.com")
+    return {"long@example.com": f"account:{long_id}", "new@example.com": new_id}
 
 
 def check_node(
@@ -114,26 +122,23 @@ def check_served(
         accounts.check_application(address, description["accounts"])
         write_more(server.url, description["databases"])
         changed = databases.read_all(address)
-        newcomer = accounts.sign_up(server.port)
+        added = add_accounts(server.port, server.variables)
         server.stop()
     with Served(app, directory / "data", **settings) as server:
         databases.check_databases((server.host, server.ready().port), changed)
-        assert accounts.sign_up(server.port) == newcomer
+        assert {email: accounts.sign_up(server.port, email) for email in added} == added
 
 
 def check_accounts_server(directory: Path, sample: Path, mail: dict[str, str]) -> None:
-    """Run an accounts server on the folder ``accounts``, add an account, and run it again."""
+    """Run an accounts server on the folder ``accounts``, add accounts, and run it again."""
     recorded = described(sample)["accounts"]
     settings = mail | {"ACCOUNTS_DATA": str(directory / "accounts")}
     accounts.prolong_sessions(directory / "accounts")
     with accounts.accounts_server(directory, **settings) as port:
         accounts.check_accounts(port, recorded)
-        newcomer = accounts.sign_up(port)
-    row = f"email,id\n{accounts.IMPORTED},{accounts.LONG_ID}\n"
-    succeed("accounts", "import", "-", text=row, **settings)
+        added = add_accounts(port, settings)
     with accounts.accounts_server(directory, **settings) as port:
-        assert accounts.sign_up(port) == newcomer
-        assert accounts.sign_up(port, accounts.IMPORTED) == f"account:{accounts.LONG_ID}"
+        assert {email: accounts.sign_up(port, email) for email in added} == added
 
 
 @each_sample("disk", "uploads-in-s3", "s3", "nats", "postgresql", "application", "instance")

@@ -18,7 +18,7 @@ from tests.support.servers.postgresql import Postgres
 
 FIRST, SECOND, IMPORTED = "first@example.com", "second@example.com", "imported@example.com"
 ACCOUNT_PASSWORD = "grüne-Tasse-42"
-LONG_ID = "imported-" + "0123456789" * 5
+_LONG_ID = "imported-" + "0123456789" * 5
 APP_RULES = f"""\
 [auth.accounts]
 roles.manager = {{ claim = "email", has = "{FIRST}" }}
@@ -74,7 +74,7 @@ def signed_in(port: int, email: str, password: str | None = None) -> Visitor:
     return visitor
 
 
-def sign_up(port: int, email: str = "newcomer@example.com") -> str:
+def sign_up(port: int, email: str) -> str:
     """Sign in with a code, which creates the account if it is missing. Return the user id."""
     return grant(signed_in(port, email))["user"]
 
@@ -92,7 +92,7 @@ def create_accounts(port: int, command: Callable[..., str]) -> dict[str, Any]:
         command("set-password", SECOND, text=f"{ACCOUNT_PASSWORD}\n")
         passwords[SECOND] = ACCOUNT_PASSWORD
     if "\n  import " in usage:
-        command("import", "-", text=f"email,id\n{IMPORTED},{LONG_ID}\n")
+        command("import", "-", text=f"email,id\n{IMPORTED},{_LONG_ID}\n")
         ids[IMPORTED] = sign_up(port, IMPORTED)
     keys = _public_keys(port)
     return {"ids": ids, "passwords": passwords, "cookies": browser.cookies, "public_keys": keys}
