@@ -25,6 +25,8 @@ from tests.support.servers.postgresql import Postgres, program
 from tests.support.servers.s3 import BUCKET, Seaweed, objects_under
 
 _WITHOUT_DATA = shutil.ignore_patterns(".gitignore", "lock", "spare")
+_KEPT_PADDING = 4096
+"""How many of the zeros at the end of a killed node's log are saved, out of some megabytes."""
 _NOT_PORTABLE = re.compile(r"--|\\|SET |SELECT pg_catalog\.set_config|$")
 """Matches the comments of pg_dump, its commands for psql, its settings, and empty lines."""
 
@@ -32,6 +34,10 @@ _NOT_PORTABLE = re.compile(r"--|\\|SET |SELECT pg_catalog\.set_config|$")
 def save_directory(data: Path, folder: Path) -> None:
     """Save a data directory. Its ``.gitignore`` would hide the sample from git."""
     shutil.copytree(data, folder, ignore=_WITHOUT_DATA)
+    for segment in folder.glob("oplog-*.seg"):
+        content = segment.read_bytes()
+        end_of_data = len(content.rstrip(b"\0"))
+        segment.write_bytes(content[: end_of_data + _KEPT_PADDING])
 
 
 def save_bucket(s3: Seaweed, prefix: str, folder: Path) -> None:
