@@ -122,7 +122,9 @@ def _detect_format(
     try:
         names = [name.lower() for name in _cells(first, delimiter)]
         if "email" not in names:
-            raise ValueError('CSV must begin with the header "email" or "email,id".')
+            raise ValueError(
+                'CSV must begin with a header whose columns are named "email" and perhaps "id".'
+            )
         _check_names([name for name in names if name])
     except ValueError as error:
         raise UserFileError(f"Line {number}: {error}") from None
@@ -133,6 +135,8 @@ def _check_names(names: Sequence[str]) -> None:
     for name in names:
         if name not in _FIELDS:
             reason = f"Only email and id can be imported: rename or remove the field {name[:40]!r}."
+            if "id" not in names:
+                reason += " To keep the users' ids, name their field id."
             raise ValueError(f"{reason} {_ONLY_VERIFIED}")
         if names.count(name) > 1:
             raise ValueError(f"The field {name} is given twice.")

@@ -61,7 +61,8 @@ def error_with_line(file: str, text: str, error: str) -> CliError:
     line = line_of(text, error)
     name = input_name(file)
     place = name if line is None else f"{name}, line {line}"
-    return CliError(printable(f"{place}: {error.rstrip('.')}."))
+    end = "" if error.endswith(("?", ".")) else "."
+    return CliError(printable(f"{place}: {error}{end}"))
 
 
 def line_of(text: str, error: str) -> int | None:

@@ -22,6 +22,10 @@ from nuntwist.client.errors import Invalid
 
 ENV_FILE: Final = ".env"
 _DEVELOPMENT_SETTINGS: Final = ("NUN_FUNCTION_TIMEOUT", "NUN_PLUGINS")
+_ADVICE: Final = (
+    "a secret that is in use must keep its value, in which ${...} was replaced, and a new one can"
+    " have ${:-$} for a literal $"
+)
 _NAME: Final = re.compile(r"[\w.-]+")
 
 
@@ -102,13 +106,7 @@ def _assignment(binding: Binding, known: Mapping[str, str]) -> tuple[str, str]:
     written_value = binding.original.string.partition("=")[2].lstrip()
     # A shell would keep such a value as it is, but python-dotenv would expand it.
     if references and written_value.startswith("'"):
-        raise ValueError(
-            "${...} in single quotes is ambiguous; use double quotes, and write ${:-$} for a"
-            " literal $"
-        )
+        raise ValueError(f"${{...}} in single quotes is ambiguous, so drop the quotes; {_ADVICE}")
     if any(part.name not in known and part.default is None for part in references):
-        raise ValueError(
-            "${...} names a variable that is not set; set it in an earlier line, or write ${:-$}"
-            " for a literal $"
-        )
+        raise ValueError(f"${{...}} names a variable that is not set; {_ADVICE}")
     return binding.key, "".join(part.resolve(known) for part in parts)

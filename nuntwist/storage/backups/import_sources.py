@@ -75,8 +75,8 @@ def with_token(name: bytes, entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
         yield stored
     if not found:
         raise NoToken(
-            f"The database {name.decode()} has no token: give one with --token, or --merge the"
-            " entries into one that is there."
+            f"The imported database {name.decode()} has no token: give one with --token, which"
+            " replaces any current one, or --merge the entries into one that is there."
         )
 
 

@@ -161,6 +161,7 @@ def test_each_bad_line_of_json_is_named(run_import: Import) -> None:
     [
         ("", "empty"),
         ("ann@a.test", "header"),
+        ("user_id,email\n7,ann@a.test", "To keep the users' ids, name their field id."),
         ("email,password\nann@a.test,x", "remove the field 'password'"),
         ("email\nann@a.test".encode("utf-16"), "users is not UTF-8 text (line 1)."),
         ("email\nann@a.test\nk@ä.test".encode("cp1252"), "users is not UTF-8 text (line 3)."),

@@ -44,7 +44,9 @@ def names(node: MemoryNode) -> set[bytes]:
 
 def test_json_lines_create_a_new_database_that_needs_a_token(run: Run, fresh: MemoryNode) -> None:
     Path("x").write_text(LINES)
-    is_refused(run(*HERE, "import", "--db", "d", "x"), "The database d has no token: give one")
+    is_refused(
+        run(*HERE, "import", "--db", "d", "x"), "The imported database d has no token: give one"
+    )
     assert names(fresh) == {b"$admin"}
     words = ("import", "--db", "d", "--token", "tok", "--strategy", "newer", "x")
     assert run(*HERE, *words) == (0, RESTORED.format(3), "")

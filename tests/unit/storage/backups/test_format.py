@@ -272,7 +272,7 @@ def test_plain_tokens_are_hashed_and_existing_hashes_are_kept() -> None:
 
 def test_a_database_without_a_token_is_refused() -> None:
     op = entry(b"k", b"v", 0)
-    with pytest.raises(NoToken, match="The database d has no token"):
+    with pytest.raises(NoToken, match="The imported database d has no token"):
         list(with_token(b"d", [op]))
     assert list(with_token(ADMIN_NAME, [op])) == [op]
     token = entry(TOKEN_KEY, b"h", 0)
