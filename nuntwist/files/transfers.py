@@ -33,7 +33,8 @@ from nuntwist.errors import (
 from nuntwist.files.checksum import Checksum
 from nuntwist.files.signing import receipt_of
 from nuntwist.files.stores import FileStore, MissingObject, NoRoom
-from nuntwist.storage.failures import FailureStreak
+from nuntwist.files.stores.base import UploadRestarted
+from nuntwist.storage.failures import ConditionFailed, FailureStreak
 
 FILE_THREADS: Final = 8
 MAX_WAITING: Final = 8_192
@@ -71,7 +72,7 @@ class FileTransfers(NodePart):
     @property
     def has_stopped_storing(self) -> bool:
         """Whether uploads fail for a reason that needs an operator."""
-        return self._recent_failures().needs_operator
+        return self._recent_failures().is_confirmed
 
     def warnings(self) -> list[str]:
         """Say why the store has failed the latest upload."""
@@ -154,8 +155,8 @@ class FileTransfers(NodePart):
         try:
             next_offset: int = await self._limiter.run(address, start, is_admitted=is_admitted)
         except StorageUnavailable as error:
-            # A smaller file may still fit.
-            if not isinstance(error, NoRoom):
+            # These errors concern one upload, which is too large, cancelled or repeated.
+            if not isinstance(error, NoRoom | UploadRestarted | ConditionFailed):
                 self._recent_failures().add(error)
             raise self._report(error) from None
         self._upload_failures.end()

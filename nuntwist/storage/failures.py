@@ -15,6 +15,10 @@ class RequestRefused(StorageUnavailable):
     """A request has failed for a reason that waiting does not remove, such as wrong credentials."""
 
 
+class ConditionFailed(RequestRefused):
+    """A conditional write was refused. Another request may have written the object first."""
+
+
 class FailureStreak:
     """The failures of one activity since its last success.
 
@@ -45,6 +49,14 @@ class FailureStreak:
         nothing retries, so that no success may come to end the streak."""
         if not self._is_refused and self._clock.seconds() - self._latest_at >= FAILING_SECONDS:
             self.end()
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Like ``needs_operator``, for an activity that nothing retries: time counts only up to the
+        latest failure, because the outage may have ended since."""
+        if self.reason is None:
+            return False
+        return self._is_refused or self._latest_at - self._first_at >= FAILING_SECONDS
 
     @property
     def needs_operator(self) -> bool:

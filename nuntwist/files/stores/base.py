@@ -21,6 +21,10 @@ BLOCK_BYTES: Final = 1 << 20
 """S3 stages an upload in blocks of this size, and rewrites a block for each chunk within it."""
 
 
+class UploadRestarted(StorageUnavailable):
+    """The store works, but has lost an unfinished upload, as when its client cancels it."""
+
+
 class NoRoom(StorageUnavailable):
     """The bytes would take the disk below its floor of free space."""
 

@@ -27,6 +27,7 @@ from nuntwist.files.stores.base import (
     OWNER_MARKER,
     UNFINISHED,
     MissingObject,
+    UploadRestarted,
     folder_name,
     object_name,
     unfinished_name,
@@ -153,7 +154,7 @@ class S3Store(Prefix):
             yield {**self._address(name), "UploadId": upload_id}
             return
         self.remove([staged + _UPLOAD])
-        raise StorageUnavailable(f"the upload of {self.uri(name)} was aborted, and begins again")
+        raise UploadRestarted(f"the upload of {self.uri(name)} was aborted, and begins again")
 
     def _complete(self, upload: dict[str, str], staged: str, size: int) -> int:
         """Create the object and return its size, or return the offset of a missing part."""

@@ -132,6 +132,18 @@ def test_an_outage_counts_when_it_lasts_and_is_forgotten_without_another_upload(
     assert status(node) == (False, "")
 
 
+@pytest.mark.parametrize("error", [(507, "InsufficientStorage"), (412, "PreconditionFailed")])
+def test_two_failures_in_four_minutes_need_no_operator(
+    node: MemoryNode, service: StrictS3, error: tuple[int, str]
+) -> None:
+    attach(node, "photos/0")
+    service.fault = refuse_writes(*error)
+    for _ in range(2):
+        send_file(node)
+        node.clock.advance(0.8 * FAILING_SECONDS)
+        assert not status(node)[0]
+
+
 def test_a_failed_deletion_shows_in_the_status_until_the_file_is_gone(
     node: MemoryNode, service: StrictS3
 ) -> None:
