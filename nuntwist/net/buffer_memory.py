@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import ClassVar, Final
 
 from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
@@ -40,6 +40,8 @@ class BufferMemory:
     :param closed: called with a description of each connection that was closed.
     """
 
+    is_output: ClassVar[bool] = False
+
     def __init__(
         self, minimum: int, closed: Callable[[str], object], pool: ClientMemory | None = None
     ) -> None:
@@ -48,7 +50,7 @@ class BufferMemory:
         self._sizes: dict[IConnection, int] = {}
         self.total = 0
         self._pool = pool or ClientMemory()
-        self._pool.add(self)
+        self._pool.add(self, is_output=self.is_output)
 
     @property
     def limit(self) -> int:
@@ -160,6 +162,8 @@ class OutputMemory(BufferMemory):
 
     To make room, caches are dropped first, and then stalled clients are closed.
     """
+
+    is_output = True
 
     def __init__(
         self,

@@ -30,6 +30,7 @@ In reading order:
 - ``flow_control``   finds by pings the slow lines, on which watches must skip states
 - ``slow_readers``   closes the sessions whose clients read too slowly
 - ``topics``         records changes for watchers of the JSON dialect, to be sent later
+- ``backlogs``       records which keys the lagging ones among those watchers lack
 - ``query_results``  the results of query functions, and what each has read
 - ``watch_guards``   detects when a rule condition that allowed a visitor's watch may have changed
 - ``eviction``       chooses the connections to close when a shared memory limit is exceeded

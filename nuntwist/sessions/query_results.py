@@ -23,7 +23,7 @@ from nuntwist.base.clock import cancel_timer
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import FunctionTotals
 from nuntwist.database.key_index import SortedIndex
-from nuntwist.database.queries.window import Difference
+from nuntwist.database.queries.window import ChangedRows, Difference
 from nuntwist.database.ranges import NEXT, Range, Ranges, overlaps, union
 from nuntwist.errors import Error
 from nuntwist.sessions.topics import ChangeTracker, LiveTopic, WindowGroup, WindowGroups
@@ -111,6 +111,10 @@ class ResultWindow:
     def difference(self, known: int) -> Difference:
         """Return the whole result, whichever earlier result a session has."""
         return Difference(self.whole(), [])
+
+    def changed_rows(self, known: int) -> ChangedRows:
+        """Return no rows, because the result is one value."""
+        return ChangedRows(known, [], [], [])
 
     def entries(self, keys: Iterable[bytes]) -> Iterator[LogEntry]:
         """Yield nothing, because subscribers may have no right to the keys that were read."""

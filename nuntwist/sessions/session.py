@@ -41,6 +41,10 @@ class SessionTransport(InputTransport, Protocol):
     def write(self, data: bytes) -> None:
         """Send bytes, or buffer them."""
 
+    def set_lagging(self, is_lagging: bool) -> None:
+        """Say whether the client's watches lag. Their changes wait where sessions share them, so
+        the transport then need not buffer much."""
+
     def end(self) -> None:
         """Send what is buffered, then close."""
 
@@ -93,6 +97,9 @@ class _Gone:
         """Do nothing."""
 
     def release_input(self) -> None:
+        """Do nothing."""
+
+    def set_lagging(self, is_lagging: bool) -> None:
         """Do nothing."""
 
     def end(self) -> None:

@@ -20,7 +20,7 @@ from nuntwist.sessions.eviction import Holder, ReadProgress, holder_of, victims
 from nuntwist.sessions.session import Session
 
 RECOUNT_SECONDS: Final = 0.25
-"""How long output that has been sent may still count as borrowed from the pool."""
+"""How long output that has been sent may still count for the pool."""
 
 
 class SlowReaders:
@@ -42,12 +42,13 @@ class SlowReaders:
         self._counted_at = 0.0
         self.minimum = limits.output_total
         self._pool = pool
-        pool.add(self)
+        pool.add(self, is_output=True)
 
     @property
     def total(self) -> int:
         """A recent value of ``pending``, which is cheap to read."""
-        if self._counted > self.minimum and self._seconds() > self._counted_at + RECOUNT_SECONDS:
+        is_large = self._counted > self._check_above
+        if is_large and self._seconds() > self._counted_at + RECOUNT_SECONDS:
             self._counted = self.pending
             self._counted_at = self._seconds()
         return self._counted

@@ -6,14 +6,14 @@ proportional to the change. It runs between transactions, so no client sees a ha
 
 A *name* is one row of the window: an item of the sorted index, or a prefix (*level*) that stands
 for many keys in a shallow query. The window records the sequence number at which each name last
-changed, so ``difference`` can serve sessions that know different earlier states.
+changed, so it can serve sessions that know different earlier states, and holds nothing for each.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Any, Final, NamedTuple
 
 from msgspec import json
@@ -48,6 +48,41 @@ class Difference(NamedTuple):
 
     text: bytes
     keys: list[bytes]
+
+
+class RowCursor(NamedTuple):
+    """A place among the rows of a result, which are ordered by their last change and then by name.
+
+    :ivar name: the last row before the cursor; None for all rows with that sequence number.
+    """
+
+    sequence: int
+    name: bytes | None = None
+
+
+BEFORE_ALL_ROWS: Final = RowCursor(UNKNOWN, b"")
+
+
+class ChangedRows(NamedTuple):
+    """The rows of a result that have changed at or after the sequence number ``since``. The three
+    lists are parallel, and ordered as ``RowCursor`` describes."""
+
+    since: int
+    sequences: list[int]
+    names: list[bytes]
+    keys: list[bytes]
+
+    def start_after(self, cursor: RowCursor) -> int:
+        """Return the place of the first row after a cursor."""
+        end = bisect_right(self.sequences, cursor.sequence)
+        if cursor.name is None:
+            return end
+        start = bisect_left(self.sequences, cursor.sequence)
+        return bisect_right(self.names, cursor.name, start, end)
+
+    def cursor_at(self, end: int) -> RowCursor:
+        """Return the cursor after the first ``end`` rows; there must be at least one."""
+        return RowCursor(self.sequences[end - 1], self.names[end - 1])
 
 
 class _History(NamedTuple):
@@ -117,6 +152,7 @@ class Window:
         self._truncation_changed = UNKNOWN
         self._whole = b""
         self._encoded_entries: bytes | None = None
+        self._changed_rows: ChangedRows | None = None
         if not self._query.count:
             self._fill({})
         self.size = 0
@@ -195,6 +231,7 @@ class Window:
         pending = self._pending
         self._pending = []
         self._encoded_entries = None
+        self._changed_rows = None
         self.is_stale = False
         selection = self._selection
         if self._query.count:
@@ -265,6 +302,29 @@ class Window:
         }
         has_changed = any(fields.values()) or self._truncation_changed > known
         return Difference(self._encode(fields) if has_changed else b"", keys)
+
+    def changed_rows(self, since: int) -> ChangedRows:
+        """Return the rows that have changed at or after a sequence number, and perhaps earlier
+        ones. The result must be up to date. Lagging sessions share the lists until its refresh."""
+        if self._changed_rows is None or self._changed_rows.since > since:
+            names = self._names if since == UNKNOWN else _after(self._changed, since - 1)
+            rows = sorted(
+                (self._changed.get(name, _FROM_THE_START).changed, name)
+                for name in filterfalse(self._selection.is_level, names)
+            )
+            self._changed_rows = ChangedRows(
+                since,
+                sequences=[sequence for sequence, _ in rows],
+                names=[name for _, name in rows],
+                keys=[self._stored_key(name) for _, name in rows],
+            )
+        return self._changed_rows
+
+    def _stored_key(self, name: bytes) -> bytes:
+        """Return the key of a row as the database's own object, which takes no further memory."""
+        key = self._sorted_index.key_of(name)
+        entry = self._database.find(key)
+        return key if entry is None else entry[KEY]
 
     def _set(self, name: bytes, count: int, before: dict[bytes, int]) -> None:
         had = self._counts.pop(name, 0)
