@@ -18,6 +18,7 @@ In reading order:
 - ``send_changes``   runs the passes
 - ``catch_up``       brings sessions that are behind up to date
 - ``chunk_cache``    lets their catch-ups share encoded chunks of keys
+- ``large_steps``    lets them take turns at sending much at once
 - ``query_reruns``   runs query functions again when their results are stale
 - ``notifications``  encodes the messages, and delivers published messages
 - ``resume``         positions, and the keys that have changed since one

@@ -278,7 +278,11 @@ def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
     monkeypatch.setattr(window, "SPARE_ITEMS", 0)
     monkeypatch.setattr(catch_up, "WINDOW_BYTES", 100)
     monkeypatch.setattr(catch_up, "STEP_BYTES", 100)
+    monkeypatch.setattr(catch_up, "SHORT_REST", 50)
     monkeypatch.setattr(chunk_cache, "MAX_CHUNK", 100)
+    # With some seeds, a catch-up must reach the newest state in steps, while the rows change.
+    monkeypatch.setattr(catch_up, "LAST_BYTES", rng.choice([0, 1_000_000]))
+    monkeypatch.setattr(send_changes, "MAX_LIVE", rng.choice([50, 1_000_000]))
     hall.clock.charge(monkeypatch, Delivery, "send_event", lambda *_: rng.uniform(0, 3 * MS))
     queries = [TOP, {"pattern": "cards/*", "limit": 4}, {"pattern": "cards/*", "count": True}]
     pages = [Windows(hall.page()) for _ in range(8)]
