@@ -16,18 +16,35 @@ from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.session import Session
 
 WAIT_SECONDS: Final = 1.0
-"""A session waits this long for its turn. It then makes a small step, which may be enough if the
-changes have slowed down, and keeps its place."""
-KEEP_SECONDS: Final = 2 * WAIT_SECONDS
-"""Memory is kept free for a refused session for this long, so a stalled one soon delays nobody."""
+"""If no session has had its turn for this long, stalled clients may hold the memory. The waiting
+sessions then make a small step, which may be enough if the changes have slowed down."""
+KEEP_SECONDS: Final = 1.0
+"""Memory is kept free this long for a session that has stopped waiting, and keeps its place."""
 CHECK_SECONDS: Final = 0.05
 
 
 @dataclass(slots=True)
 class _Claim:
+    """The refused claim of a session.
+
+    :ivar changed_at: when it was last refused, or its wait has ended.
+    :ivar waiter: fires when its wait ends; None if the session is not waiting.
+    """
+
     size: int
-    refused_at: float
+    changed_at: float
     waiter: Deferred[None] | None = None
+
+    def kept_bytes(self, now: float) -> int:
+        """Return the memory that later claims must leave for this one."""
+        return self.size if self.waiter or now < self.changed_at + KEEP_SECONDS else 0
+
+    def wake(self, now: float) -> None:
+        """End the wait, if there is one."""
+        if (waiter := self.waiter) is not None:
+            self.waiter = None
+            self.changed_at = now
+            waiter.callback(None)
 
 
 class LargeSteps:
@@ -37,6 +54,7 @@ class LargeSteps:
         self._delivery = delivery
         self._scheduler = scheduler
         self._refused: dict[Session, _Claim] = {}
+        self._granted_at = 0.0
         self._is_check_due = False
 
     def claim(self, session: Session, size: int) -> bool:
@@ -47,15 +65,15 @@ class LargeSteps:
         for other, claim in self._refused.items():
             if other is session or spare < size:
                 break
-            if now < claim.refused_at + KEEP_SECONDS:
-                spare -= claim.size
+            spare -= claim.kept_bytes(now)
         if spare < size:
             claim = self._refused.setdefault(session, _Claim(size, now))
             claim.size = size
-            claim.refused_at = now
+            claim.changed_at = now
             return False
         self.withdraw(session)
         self._delivery.reserve(size)
+        self._granted_at = now
         return True
 
     def wait(self, session: Session) -> Deferred[None]:
@@ -65,10 +83,15 @@ class LargeSteps:
         self._schedule_check()
         return claim.waiter
 
+    def wake(self, session: Session) -> None:
+        """End the wait of a session, if it is waiting."""
+        if (claim := self._refused.get(session)) is not None:
+            claim.wake(self._scheduler.seconds())
+
     def withdraw(self, session: Session) -> None:
-        """Remove a session from the queue, if it is there, and end its wait."""
-        if (claim := self._refused.pop(session, None)) is not None:
-            _wake(claim)
+        """Remove a session from the queue, if it is there."""
+        self.wake(session)
+        self._refused.pop(session, None)
 
     def _schedule_check(self) -> None:
         if not self._is_check_due:
@@ -79,17 +102,13 @@ class LargeSteps:
         self._is_check_due = False
         now = self._scheduler.seconds()
         spare = self._delivery.spare_output
-        for claim in list(self._refused.values()):
-            if now < claim.refused_at + KEEP_SECONDS:
-                spare -= claim.size
-            if spare >= 0 or now >= claim.refused_at + WAIT_SECONDS:
-                _wake(claim)
+        for place, (session, claim) in enumerate(list(self._refused.items())):
+            spare -= claim.kept_bytes(now)
+            has_timed_out = now >= max(claim.changed_at, self._granted_at) + WAIT_SECONDS
+            if has_timed_out and place == 0:
+                # The first claim may never fit, and must not block smaller ones.
+                self._refused[session] = self._refused.pop(session)
+            if spare >= 0 or has_timed_out:
+                claim.wake(now)
             elif claim.waiter is not None:
                 self._schedule_check()
-
-
-def _wake(claim: _Claim) -> None:
-    waiter = claim.waiter
-    claim.waiter = None
-    if waiter is not None:
-        waiter.callback(None)

@@ -11,6 +11,7 @@ from twisted.internet.abstract import FileDescriptor
 from nuntwist.base.limits import Limits
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import catch_up, chunk_cache, large_steps
+from tests.support.memory_nodes.busy_node import send
 from tests.support.memory_nodes.json_node import seen
 from tests.support.memory_nodes.rules import Site
 from tests.support.models.queries import Windows
@@ -85,12 +86,14 @@ def site_with(**limits: int) -> Site:
     return site
 
 
-@pytest.mark.parametrize("watch", [PATTERN, QUERY], ids=["pattern", "live query"])
-def test_a_lagging_page_costs_a_cursor(
-    watch: dict[str, Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def only_small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catch_up, "LAST_BYTES", 0)
 
+
+@pytest.mark.usefixtures("only_small_steps")
+@pytest.mark.parametrize("watch", [PATTERN, QUERY], ids=["pattern", "live query"])
+def test_a_lagging_page_costs_a_cursor(watch: dict[str, Any]) -> None:
     def memory_of_burst(crowd_size: int) -> int:
         site = site_with(output_total=100_000 * crowd_size)
         subscriptions = site.node.node.pipeline.subscriptions
@@ -113,6 +116,7 @@ def test_a_lagging_page_costs_a_cursor(
     assert memory_of_burst(30) - memory_of_burst(10) <= 20 * 100
 
 
+@pytest.mark.usefixtures("only_small_steps")
 def test_a_lagging_live_query_gets_its_rows_before_one_change_of_their_order() -> None:
     site = site_with(output_total=100_000)
     page = site.visitor("ann")
@@ -129,6 +133,7 @@ def test_a_lagging_live_query_gets_its_rows_before_one_change_of_their_order() -
     assert sum("windows" in message for message in windows.messages[loaded:]) == 1
 
 
+@pytest.mark.usefixtures("only_small_steps")
 def test_a_backlog_forgets_the_keys_that_all_its_pages_have() -> None:
     site = site_with(output_total=10_000)
     subscriptions = site.node.node.pipeline.subscriptions
@@ -177,7 +182,7 @@ def test_pages_take_turns_when_rows_change_faster_than_any_line(watch: dict[str,
     crowd = slow_crowd(site, watch, 40)
     for line in crowd:
         line.page.messages()
-    for turn in range(1, 150):
+    for turn in range(1, 80):
         write(site, rows(turn))
         for line in crowd:
             # A line carries about one step in each turn.
@@ -200,7 +205,7 @@ def test_a_page_catches_up_although_stalled_pages_hold_the_memory() -> None:
         write(site, rows(turn))
     line.read_all()
     assert line.page.protocol.session in site.node.node.pipeline.changes.catch_up.sessions
-    site.node.clock.advance(large_steps.WAIT_SECONDS)
+    site.node.clock.advance(2 * large_steps.WAIT_SECONDS)
     line.read_all()
     assert seen(line.page) == rows(2)
 
@@ -273,3 +278,32 @@ def test_a_reader_of_single_rows_does_not_fragment_the_chunks_of_a_crowd() -> No
         return len(page.received())
 
     assert messages_of_load(has_reader=True) == messages_of_load(has_reader=False) < 30
+
+
+def test_a_page_that_waits_for_memory_is_served_when_it_begins_a_watch() -> None:
+    site = site_with(output_total=10_000)
+    (line,) = slow_crowd(site, PATTERN, 1)
+    for turn in (1, 2):
+        write(site, rows(turn))
+    line.read_all()
+    send(line.page, "watch", patterns=["rows/000"])
+    line.read_all()
+    assert "position" in line.page.messages()[-1]["result"]
+
+
+def test_a_page_whose_state_never_fits_blocks_no_other_page() -> None:
+    site = site_with(output_total=300_000)
+    (large,) = slow_crowd(site, PATTERN, 1)
+    (small,) = slow_crowd(site, {"patterns": ["rows/0*"]}, 1)
+    small.page.messages()
+    for turn in range(1, 30):
+        write(site, rows(turn))
+        large.read()
+        small.read()
+        # The small page lags too.
+        site.node.node.pipeline.changes.catch_up.fall_behind(small.page.protocol.session)
+        site.node.clock.advance(0.1)
+        site.node.settle()
+        if turn == 5:
+            small.page.messages()
+    assert any("position" in message["params"] for message in small.page.messages())
