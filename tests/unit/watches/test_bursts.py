@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from twisted.internet.abstract import FileDescriptor
+from twisted.internet.task import Clock
 
 from nuntwist.base.limits import Limits
 from nuntwist.testing import MemoryNode, PageConnection
@@ -291,19 +293,17 @@ def test_a_page_that_waits_for_memory_is_served_when_it_begins_a_watch() -> None
     assert "position" in line.page.messages()[-1]["result"]
 
 
-def test_a_page_whose_state_never_fits_blocks_no_other_page() -> None:
-    site = site_with(output_total=300_000)
-    (large,) = slow_crowd(site, PATTERN, 1)
-    (small,) = slow_crowd(site, {"patterns": ["rows/0*"]}, 1)
-    small.page.messages()
-    for turn in range(1, 30):
-        write(site, rows(turn))
-        large.read()
-        small.read()
-        # The small page lags too.
-        site.node.node.pipeline.changes.catch_up.fall_behind(small.page.protocol.session)
-        site.node.clock.advance(0.1)
-        site.node.settle()
-        if turn == 5:
-            small.page.messages()
-    assert any("position" in message["params"] for message in small.page.messages())
+def test_a_claim_that_never_fits_delays_later_ones_only_once() -> None:
+    clock = Clock()
+    delivery = Mock(spare_output=100)
+    steps = large_steps.LargeSteps(
+        delivery, Mock(seconds=clock.seconds, call_later=clock.callLater)
+    )
+    large, small = Mock(), Mock()
+    for session, size in ((large, 200), (small, 50)):
+        assert not steps.claim(session, size)
+        steps.wait(session)
+    clock.advance(large_steps.WAIT_SECONDS)
+    assert not steps.claim(large, 200)
+    assert steps.claim(small, 50)
+    delivery.reserve.assert_called_once_with(50)
