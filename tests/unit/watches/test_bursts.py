@@ -11,6 +11,9 @@ from twisted.internet.abstract import FileDescriptor
 from twisted.internet.task import Clock
 
 from nuntwist.base.limits import Limits
+from nuntwist.base.log_entry import SET
+from nuntwist.sessions.backlogs import Backlog
+from nuntwist.sessions.topics import KeyTopic
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import catch_up, chunk_cache, large_steps
 from tests.support.memory_nodes.busy_node import send
@@ -135,22 +138,20 @@ def test_a_lagging_live_query_gets_its_rows_before_one_change_of_their_order() -
     assert sum("windows" in message for message in windows.messages[loaded:]) == 1
 
 
-@pytest.mark.usefixtures("only_small_steps")
-def test_a_backlog_forgets_the_keys_that_all_its_pages_have() -> None:
-    site = site_with(output_total=10_000)
-    subscriptions = site.node.node.pipeline.subscriptions
-    (line,) = slow_crowd(site, PATTERN, 1)
-    before = subscriptions.total
-    write(site, rows(1, "rows/first-"))
-    for turn in range(60):
-        write(site, rows(turn, f"rows/{turn}-", count=50))
-        line.read()
-        site.node.settle()
-    assert line.page.protocol.session in site.node.node.pipeline.changes.catch_up.sessions
-    assert subscriptions.total - before < 120 * 1_000
-    line.read_all()
-    assert len(seen(line.page)) == 2 * 400 + 60 * 50
-    assert subscriptions.total == before
+def test_a_backlog_forgets_only_the_keys_that_all_its_pages_have() -> None:
+    topic = KeyTopic({}, is_pattern=True)
+    backlog = Backlog(topic.sessions)
+    backlog.cursors = {"fast": 0, "slow": 0}
+    for sequence in range(1, 1_001):
+        key = b"%d" % sequence
+        topic.changes[key] = sequence, (b"", 0, 0, 0, SET, 0, key)
+        topic.mark(sequence)
+        backlog.extend(topic)
+        topic.passed(sequence)
+        backlog.advance("fast", len(backlog.keys))
+        backlog.advance("slow", len(backlog.keys) - 100)
+    assert backlog.keys[backlog.start_of("slow") :] == [b"%d" % n for n in range(901, 1_001)]
+    assert len(backlog.keys) < 130
 
 
 @pytest.mark.parametrize(("crowd_size", "messages"), [(2, 1), (20, 4)])
@@ -238,6 +239,8 @@ def test_an_unwatch_in_a_burst_drops_only_the_keys_of_that_watch(
     monkeypatch.setattr(catch_up, "STEP_BYTES", 1)
     site = site_with(output_total=1_000)
     site.set({"members/a/signed:ann": True})
+    # A key may have the name of the pattern.
+    site.node.post("use-db d t; set rooms/a/* odd")
     subscriptions = site.node.node.pipeline.subscriptions
     page = site.visitor("ann")
     page.call("watch", **PATTERN)
@@ -246,9 +249,7 @@ def test_an_unwatch_in_a_burst_drops_only_the_keys_of_that_watch(
     line = SlowLine(page)
     if not has_begun:
         page.protocol.pauseProducing()
-    # A key may have the name of the pattern.
-    site.node.post("use-db d t; set rooms/a/* odd")
-    write(site, rows(1, "rooms/a/") | rows(1))
+    write(site, {"rooms/a/*": "first"} | rows(1, "rooms/a/") | rows(1))
     line.read()
     if has_begun:
         site.node.settle()
@@ -268,18 +269,29 @@ def test_an_unwatch_in_a_burst_drops_only_the_keys_of_that_watch(
 
 
 def test_a_reader_of_single_rows_does_not_fragment_the_chunks_of_a_crowd() -> None:
-    def messages_of_load(has_reader: bool) -> int:
-        site = Site(RULES)
-        values = {f"rows/{number:03}": f"{number:1100}" for number in range(200)}
-        write(site, values)
-        reader = site.visitor("reader")
-        for key in values if has_reader else ():
+    site = Site(RULES)
+    values = {f"rows/{number:03}": f"{number:1100}" for number in range(200)}
+    write(site, values)
+    counters = site.node.node.counters
+
+    def read_each_row(name: str) -> None:
+        reader = site.visitor(name)
+        for key in values:
             reader.call("watch", patterns=[key])
-        page = site.visitor("ann")
+
+    def messages_of_load(name: str) -> int:
+        page = site.visitor(name)
         page.send('{"id": 1, "method": "watch", "params": {"patterns": ["rows/*"]}}')
         return len(page.received())
 
-    assert messages_of_load(has_reader=True) == messages_of_load(has_reader=False) < 30
+    read_each_row("early")
+    assert messages_of_load("ann") < 30
+    site.node.clock.advance(chunk_cache.KEEP_SECONDS)
+    messages_of_load("bob")
+    read_each_row("late")
+    misses = counters.chunk_cache_misses
+    assert messages_of_load("cleo") < 30
+    assert counters.chunk_cache_misses == misses
 
 
 def test_a_page_that_waits_for_memory_is_served_when_it_begins_a_watch() -> None:
