@@ -239,8 +239,6 @@ def test_an_unwatch_in_a_burst_drops_only_the_keys_of_that_watch(
     monkeypatch.setattr(catch_up, "STEP_BYTES", 1)
     site = site_with(output_total=1_000)
     site.set({"members/a/signed:ann": True})
-    # A key may have the name of the pattern.
-    site.node.post("use-db d t; set rooms/a/* odd")
     subscriptions = site.node.node.pipeline.subscriptions
     page = site.visitor("ann")
     page.call("watch", **PATTERN)
@@ -249,7 +247,7 @@ def test_an_unwatch_in_a_burst_drops_only_the_keys_of_that_watch(
     line = SlowLine(page)
     if not has_begun:
         page.protocol.pauseProducing()
-    write(site, {"rooms/a/*": "first"} | rows(1, "rooms/a/") | rows(1))
+    write(site, rows(1, "rooms/a/") | rows(1))
     line.read()
     if has_begun:
         site.node.settle()
@@ -266,6 +264,18 @@ def test_an_unwatch_in_a_burst_drops_only_the_keys_of_that_watch(
     assert not [change for change in later if change["key"].startswith("rooms/")]
     assert sum(change["value"] == rows(1).get(change["key"]) for change in later + earlier) == 400
     assert subscriptions.total == before
+
+
+def test_a_key_with_the_name_of_a_pattern_does_not_outlast_that_watch() -> None:
+    site = site_with()
+    page = site.node.page("d", "t")
+    page.call("watch", patterns=["odd/*"])
+    page.protocol.pauseProducing()
+    site.node.post("use-db d t; set odd/* 1; set odd/other 2")
+    site.node.node.pipeline.dispatcher.operations["unwatch"].run(page.protocol.session, b"odd/*")
+    page.protocol.resumeProducing()
+    site.node.settle()
+    assert page.changes() == []
 
 
 def test_a_reader_of_single_rows_does_not_fragment_the_chunks_of_a_crowd() -> None:
