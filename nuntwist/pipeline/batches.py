@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.metrics import Counters
@@ -30,6 +30,8 @@ from nuntwist.sessions.output import OutputKind
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
+
+_WATCH_OPERATIONS: Final = ("watch_json", "watch_call")
 
 
 @dataclass(eq=False, repr=False)
@@ -89,11 +91,13 @@ class Batches:
                 listener(session, call, result)
         if must_wait:
             self._delivery.park(session, data, 1, journal.index)
+            if call.operation in _WATCH_OPERATIONS:
+                session.watches.note_parked(journal.index)
             return
         kind: OutputKind = "response"
         is_ahead = journal.visible < journal.index and journal.waits_for_commit
         if is_ahead and not self._operations[call.operation].writes:
-            is_watch = call.operation in ("watch_json", "watch_call")
+            is_watch = call.operation in _WATCH_OPERATIONS
             # A refused watch has left no subscription behind, so it need not end the others.
             is_refused = journal.is_paused and isinstance(result, Error)
             kind = "watch" if is_watch and not is_refused else "read"
@@ -139,7 +143,7 @@ class Batches:
             journal.write()
             if journal.committed < journal.index:
                 journal.log.acknowledge()
-        if self._subscriptions.suspect_guards:
+        if self._subscriptions.rights.suspect_guards or self._subscriptions.unreadable_indexes:
             self._changes.notifications.review()
         served = self._delivery.dirty
         if served:
@@ -185,6 +189,9 @@ class Batches:
         waiting = self._delivery.holding()
         for session in waiting:
             self._delivery.take_held(session)
+            if session.identity.principal.is_visitor:
+                # A notice about its rights may be among them, so the visitor must watch again.
+                session.abort("full sync")
         notify_watchers = replace()
         for session in waiting:
             session.output.limit_index(0)

@@ -289,7 +289,8 @@ class Pipeline:
         # delayed by the fan-out of its write.
         has_passes = self.changes.run_passes()
         self.delivery.pump()
-        return has_passes or self.delivery.busy or bool(self.subscriptions.suspended)
+        has_postponed = bool(self.subscriptions.suspended or self.subscriptions.rights.unchecked)
+        return has_passes or self.delivery.busy or has_postponed
 
     def _log_progressed(self) -> None:
         self.batches.progress()

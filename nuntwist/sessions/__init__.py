@@ -32,7 +32,9 @@ In reading order:
 - ``topics``         records changes for watchers of the JSON dialect, to be sent later
 - ``backlogs``       records which keys the lagging ones among those watchers lack
 - ``query_results``  the results of query functions, and what each has read
-- ``watch_guards``   detects when a rule condition that allowed a visitor's watch may have changed
+- ``watch_rights``   finds the watches that a visitor has lost or gained the right to
+- ``watch_guards``   detects when a rule condition on which such a right depends may have changed
+- ``watch_memory``   counts the memory of all watches
 - ``eviction``       chooses the connections to close when a shared memory limit is exceeded
 - ``cpu_usage``      the CPU time that IP addresses and visitors have used recently
 - ``audit``          the audit log of logins and admin commands

@@ -161,9 +161,10 @@ class Connections:
 
         Connections that watch a pattern are closed, because the node does not know which matching
         keys have changed. All watchers that use the JSON dialect are closed too; their clients
-        reconnect and resume their watches.
+        reconnect and resume their watches. So are the visitors who await a right.
         """
-        ended: dict[Session, None] = {}
+        awaited = self.subscriptions.rights.awaited
+        ended = {session: None for session in database.sessions if session in awaited}
         for key, encodings in database.watchers.items():
             for encoding, sessions in encodings.items():
                 if isinstance(encoding, ReadScope) or key.endswith(b"*"):

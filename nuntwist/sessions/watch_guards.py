@@ -1,9 +1,9 @@
-"""Monitors the keys on which the permission for a visitor's watch depends.
+"""Monitors the keys on which the right to a visitor's watch depends.
 
 A rule condition such as ``exists members/{board}/{me}`` is evaluated when the watch begins. A
 *guard* then monitors each key that the condition has looked up, whether that part of the condition
 was true or false. When a write may have changed an outcome, the guard becomes *suspect*, and
-:mod:`nuntwist.watches.notifications` checks it before any further change is sent.
+:mod:`nuntwist.sessions.watch_rights` checks it before any further change is sent.
 
 All watches of a node that depend on a key share its guard, and a check visits only the sessions
 whose outcome has changed. Otherwise a visitor could stall the node by writing that key.
@@ -46,8 +46,8 @@ class Guard:
         self._key_index.follow(self._prefix, self, is_whole_key=self._prefix == wanted)
 
     def add(self, session: Session, lookup: Lookup, outcome: bool) -> None:
-        """Record that a session's watch was allowed while the rule condition ``lookup`` had the
-        result ``outcome``."""
+        """Record that a session's watch was allowed or refused while the rule condition ``lookup``
+        had the result ``outcome``."""
         by_state = self._watches.setdefault((lookup.path, outcome), {})
         sessions = by_state.setdefault(lookup.expected, {})
         sessions[session] = sessions.get(session, 0) + 1
@@ -71,8 +71,8 @@ class Guard:
 
     def take_affected(self) -> list[dict[Session, int]]:
         """Return the groups of sessions for which a rule condition on this key now has a different
-        result than when their watch was allowed. Each group is returned only once, so the caller
-        must end the watches of these sessions."""
+        result than :meth:`add` has recorded. Each group is returned only once, so the caller must
+        remove all watches of these sessions from the guard before it adds any."""
         groups: list[dict[Session, int]] = []
         for (path, outcome), by_state in self._watches.items():
             try:
