@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any
 
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.metrics import Counters
@@ -30,8 +30,6 @@ from nuntwist.sessions.output import OutputKind
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
-
-_WATCH_OPERATIONS: Final = ("watch_json", "watch_call")
 
 
 @dataclass(eq=False, repr=False)
@@ -91,13 +89,11 @@ class Batches:
                 listener(session, call, result)
         if must_wait:
             self._delivery.park(session, data, 1, journal.index)
-            if call.operation in _WATCH_OPERATIONS:
-                session.watches.note_parked(journal.index)
             return
         kind: OutputKind = "response"
         is_ahead = journal.visible < journal.index and journal.waits_for_commit
         if is_ahead and not self._operations[call.operation].writes:
-            is_watch = call.operation in _WATCH_OPERATIONS
+            is_watch = call.operation in ("watch_json", "watch_call")
             # A refused watch has left no subscription behind, so it need not end the others.
             is_refused = journal.is_paused and isinstance(result, Error)
             kind = "watch" if is_watch and not is_refused else "read"

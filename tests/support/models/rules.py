@@ -81,24 +81,6 @@ class Reference:
             return False
         return self.is_one_of("superusers", user) or self._meets(conditions, user, *facts)
 
-    def facts(self, user: User) -> tuple[set[str], list[bool]]:
-        """Return the state on which a user's rights depend, so that a test can detect changes.
-
-        That state has two parts: the set of existing keys, and the results of all conditions that
-        read a field of another key, evaluated for every possible value of the variable ``{x}``.
-        """
-        lists = [one for table in (*self.rules.values(), self.auth) for one in table.values()]
-        conditions = [one for some in lists if isinstance(some, list) for one in some]
-        terms = [
-            term
-            for condition in conditions
-            for term in str(condition).split(" and ")
-            if " of " in term
-        ]
-        names = sorted({part for key in self.values for part in key.split("/")})
-        outcomes = [self._holds(t, user, {"{x}": x}, False) for t in terms for x in names]
-        return set(self.values), outcomes
-
     def _meets(self, conditions: list[str], *facts: Any) -> bool:
         return any(
             all(self._holds(t, *facts) for t in condition.split(" and "))

@@ -397,4 +397,7 @@ def test_the_work_for_a_key_does_not_grow_with_the_watches_that_depend_on_it() -
     assert sum(map(len, key_index.followers.values())) == 1
     bob.call("unwatch", patterns=patterns[1:])
     site.back_end.call("remove", key=MEMBER)
-    assert (methods(bob), key_index.followers) == (["ended"], {})
+    assert methods(bob) == ["ended"]
+    # The lost right is awaited until the session ends.
+    bob.close()
+    assert key_index.followers == {}

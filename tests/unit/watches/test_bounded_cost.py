@@ -15,7 +15,7 @@ from nuntwist.sessions import subscriptions, topics
 from nuntwist.testing import PageConnection
 from nuntwist.watches import notifications
 from tests.support.memory_nodes.json_node import kind
-from tests.support.memory_nodes.rules import Site
+from tests.support.memory_nodes.rules import Site, token_of
 
 RULES = """
 [keys."cards/{id}"]
@@ -115,9 +115,12 @@ def test_many_watches_end_over_several_turns(cause: str, monkeypatch: pytest.Mon
     ENDS[cause](site)
     site.node.settle()
     assert max(before - after for before, after in pairwise(counts)) == 1
-    assert pipeline.subscriptions.total == 0
     for page in pages:
         assert methods(page) == ([] if cause == "disconnect" else ["ended"])
+    if cause == "right":
+        # The lost rights are awaited until they are granted.
+        site.set({"open/1": 1})
+    assert pipeline.subscriptions.total == 0
 
 
 def test_a_suspended_visitor_is_sent_nothing_until_it_watches_again(
@@ -127,10 +130,11 @@ def test_a_suspended_visitor_is_sent_nothing_until_it_watches_again(
     with monkeypatch.context() as patch:
         # All requests arrive in the same turn.
         patch.setattr(site.node, "settle", lambda: None)
-        site.back_end.call("remove", key="open/1")
+        site.admin.call("set_rules", text=RULES + "#")
         site.back_end.call("set", key="rooms/1/secret", value=1)
         site.back_end.call("publish", key="rooms/1/secret", value=1)
         assert len(site.node.node.pipeline.subscriptions.suspended) == 5
+        pages[-1].call("login", database="d", token=token_of("user5"))
         pages[-1].call("watch", patterns=["cards/*"])
     site.node.settle()
     for page in pages:

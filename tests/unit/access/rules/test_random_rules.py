@@ -9,12 +9,13 @@ import json
 import random
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
 
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.sessions import watch_rights
 from nuntwist.sessions.watch_guards import Guard
 from nuntwist.testing import PageConnection
 from tests.support.memory_nodes.rules import Site, token_of
@@ -72,7 +73,8 @@ class Tab:
     """The connection of a visitor.
 
     :ivar watched: the keys and patterns that the visitor watches.
-    :ivar queried: the patterns of the visitor's live queries and resumed watches.
+    :ivar queried: the patterns of the visitor's live queries and resumed watches, by the name of
+        the subscription.
     :ivar copy: the values that the visitor has been sent.
     :ivar position: the last position that the visitor has been sent.
     """
@@ -80,7 +82,7 @@ class Tab:
     user: User
     page: PageConnection
     watched: set[str] = field(default_factory=set)
-    queried: set[str] = field(default_factory=set)
+    queried: dict[str, str] = field(default_factory=dict)
     copy: dict[str, Any] = field(default_factory=dict)
     position: str = ""
 
@@ -121,10 +123,9 @@ class Trial:
         kinds.append(self._remove_matching)
         for _ in range(STEPS):
             act = self._expire if self.rng.random() < 0.02 else self.rng.choice(kinds)
-            before = replace(self.model, values={k: {**v} for k, v in self.model.values.items()})
             act(self.rng.choice(self.tabs))
             for tab in self.tabs:
-                self._check_notifications(tab, before)
+                self._check_notifications(tab)
                 self.seen.update(one for one in FOR_ALL if self.model.is_one_of(one, tab.user))
             entries = self.site.back_end.call("get", pattern="*")["entries"]
             found = {entry["key"]: entry["value"] for entry in entries if entry["key"][0] != "$"}
@@ -152,7 +153,7 @@ class Trial:
         for key in set(texts(message)).intersection(self.keys):
             assert self.model.may(tab.user, "read", key), ("a leak", tab.user, key, message)
 
-    def _check_notifications(self, tab: Tab, before: Reference) -> None:
+    def _check_notifications(self, tab: Tab) -> None:
         tab.page.messages()
         notifications, tab.page.notifications = tab.page.notifications, []
         # An ``ended`` notification only repeats the visitor's own patterns, so it leaks nothing.
@@ -160,17 +161,22 @@ class Trial:
             tab,
             [notification for notification in notifications if notification["method"] != "ended"],
         )
-        goes_on = all(self.model.may_watch(tab.user, one) for one in tab.watched | tab.queried)
-        has_ended = any(notification["method"] == "ended" for notification in notifications)
-        # The node may also end a watch that is still allowed, if the result of a rule condition for
-        # this user has changed.
-        assert has_ended != goes_on or (
-            has_ended and before.facts(tab.user) != self.model.facts(tab.user)
-        ), ("other end", tab, notifications)
-        if has_ended:
-            self.seen["ended"] += 1
-            tab.watched, tab.queried, tab.copy = set(), set(), {}
-            return
+        patterns = {pattern: pattern for pattern in tab.watched} | tab.queried
+        forbidden = [
+            name
+            for name, pattern in patterns.items()
+            if not self.model.may_watch(tab.user, pattern)
+        ]
+        ended = [
+            name
+            for notification in notifications
+            if notification["method"] == "ended"
+            for name in notification["params"]["patterns"]
+        ]
+        assert sorted(ended) == sorted(forbidden), ("other end", tab, notifications)
+        for name in ended:
+            tab.watched.discard(name)
+            tab.queried.pop(name, None)
         for message in notifications:
             self.seen[message["method"]] += 1
             tab.position = message["params"].get("position", tab.position)
@@ -268,12 +274,12 @@ class Trial:
         is_allowed = self.model.may_watch(tab.user, pattern)
         if pattern.endswith("/*") and rng.random() < 0.3:
             query = {"pattern": pattern, "order_by": "n", "limit": 2}
-            self._call(tab, is_allowed, "watch", query=query)
-            tab.queried |= {pattern} if is_allowed else set()
+            response = self._call(tab, is_allowed, "watch", query=query)
+            tab.queried |= {response["window"]: pattern} if is_allowed else {}
         elif tab.position and rng.random() < 0.3:
             # A resumed watch sends only what has changed, so the visitor's copy is not compared.
             self._call(tab, is_allowed, "watch", patterns=[pattern], since=tab.position)
-            tab.queried |= {pattern} if is_allowed else set()
+            tab.queried |= {pattern: pattern} if is_allowed else {}
         elif pattern not in tab.queried:
             self._call(tab, is_allowed, "watch", patterns=[pattern])
             tab.watched |= {pattern} if is_allowed else set()
@@ -306,10 +312,6 @@ def overlook_fields(guard: Guard, key: bytes, old: object, new: object) -> None:
         guard._on_change(guard)
 
 
-def end_at_every_change(guard: Guard) -> list[object]:
-    return [group for states in guard._watches.values() for group in states.values()]
-
-
 @pytest.mark.parametrize(
     ("place", "name", "fault", "failure"),
     [
@@ -319,11 +321,11 @@ def end_at_every_change(guard: Guard) -> list[object]:
         (VisitorPolicy, "_finds", lambda *_: False, "other outcome|a leak"),
         (VisitorPolicy, "banning", lambda *_: None, "other outcome|a leak|other end"),
         (Guard, "on_change", overlook_fields, "a leak|other end"),
-        (Guard, "take_affected", end_at_every_change, "other end"),
+        (watch_rights, "_is_forbidden", lambda _: False, "other end"),
     ],
 )
 def test_the_comparison_with_the_model_finds_a_planted_fault(
-    monkeypatch: pytest.MonkeyPatch, place: type, name: str, fault: object, failure: str
+    monkeypatch: pytest.MonkeyPatch, place: object, name: str, fault: object, failure: str
 ) -> None:
     monkeypatch.setattr(place, name, fault)
     with pytest.raises(AssertionError, match=failure):
