@@ -298,9 +298,13 @@ class Trial:
         changes = rng.choice((membership, membership, openness, openness, ban, superuser))
         self._commit((self._notes(room) if rng.random() < 0.5 else {}) | changes)
         self.seen["change of a right"] += 1
+        if rng.random() < 0.3:
+            self._publish_in(room)
 
     def _publish(self, page: Page) -> None:
-        room = self.rng.choice(ROOMS)
+        self._publish_in(self.rng.choice(ROOMS))
+
+    def _publish_in(self, room: str) -> None:
         text = f"{room}#{len(self.states)}"
         self.site.back_end.call("publish", key=f"notes/{room}/1", value=text)
         self._record({})
