@@ -213,13 +213,27 @@ def test_a_page_catches_up_although_stalled_pages_hold_the_memory() -> None:
     assert seen(line.page) == rows(2)
 
 
+@pytest.mark.usefixtures("only_small_steps")
+def test_a_step_is_one_chunk_while_the_memory_for_output_is_half_full() -> None:
+    site = site_with(output_total=1_000)
+    (line,) = slow_crowd(site, PATTERN, 1)
+    line.page.messages()
+    memory = site.node.policy.output_memory
+    memory.total = memory.limit // 2
+    write(site, rows(1))
+    for _ in range(5):
+        assert len(line.page.messages()) == 1
+        line.read()
+        site.node.settle()
+
+
 def test_the_send_buffer_is_small_only_while_a_page_lags() -> None:
     site = site_with(output_total=1_000)
     policy = site.node.policy
     policy.settings = replace(policy.settings, socket_unsent=16_000)
     (line,) = slow_crowd(site, PATTERN, 1)
     write(site, rows(1))
-    assert line.page.transport.bufferSize == 16_000
+    assert line.page.transport.bufferSize == 0
     line.read_all()
     assert line.page.transport.bufferSize == FileDescriptor.bufferSize
 
