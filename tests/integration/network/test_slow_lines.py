@@ -1,4 +1,5 @@
-"""The JavaScript client behind a real token bucket shows the newest state.
+"""The JavaScript client behind a real token bucket shows the newest state, and a burst disconnects
+no page of a crowd on a small machine.
 
 The first row runs by default, and ``make campaign`` runs all. With ``ARGS="-n 0 -s"``, each prints
 its figures.
@@ -6,16 +7,21 @@ its figures.
 
 from __future__ import annotations
 
+import random
+import statistics
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 import pytest
 
 from tests.support.cases import CAMPAIGN
 from tests.support.processes.fault_proxy import FaultProxy
+from tests.support.slow_lines.audience import Audience
 from tests.support.slow_lines.scene import HTTP_PORT, PHONE, Scene, random_text, running_scene
 
 PROMISE = 2.0 + 3 * 10_000 / 50_000
@@ -35,12 +41,29 @@ ROWS = [
     ("caddy", "node", "query", "firefox"),
     ("nginx", "node", "function", "webkit"),
 ]
+CROWD_RULES = """
+auth.anonymous = "600/hour"
+
+[keys."rows/{id}"]
+list = "anyone"
+order_by = ["rank"]
+"""
+PATTERN = {"patterns": ["rows/*"]}
+QUERY_ROWS = 1000
+LIVE_QUERY = {"query": {"pattern": "rows/*", "order_by": "rank", "limit": QUERY_ROWS}}
+SLOW_RATE = 2_000_000
 
 
 @pytest.fixture
 def scene(tmp_path: Path) -> Iterator[Scene]:
     with running_scene(tmp_path) as scene:
         yield scene
+
+
+@pytest.fixture
+def audience(scene: Scene) -> Iterator[Audience]:
+    with closing(Audience()) as audience:
+        yield audience
 
 
 def greatest_age(report: Any, since: float = 0.0) -> float:
@@ -131,3 +154,91 @@ def test_a_watch_stays_current_during_a_long_upload(scene: Scene) -> None:
     assert "upload" in report, "the upload has not ended"
     print(f"measured: upload of {report['upload']} s: age {age} s")
     assert (report["upload"] > 10.0, age < 3.0) == (True, True)
+
+
+def serve_on_machine(scene: Scene, mebibytes: int) -> None:
+    """Start a node with the memory that accounts and jobs leave to it on a machine of this size."""
+    scene.write("rules.toml", CROWD_RULES)
+    scene.serve(NUN_TOTAL_MEMORY=f"{mebibytes - mebibytes // 8 - 56}MiB")
+    connections = {256: 332, 512: 1425}[mebibytes]
+    assert f" {connections} connections" in scene.node.log, "these are not the published limits"
+
+
+def write_rows(scene: Scene, count: int, together: int = 100) -> dict[str, Any]:
+    """Write rows of 1 kB with new ranks, and return them in the order of these ranks.
+
+    :param together: how many rows a transaction writes.
+    """
+    numbers = random.sample(range(count), count)
+    rows = {
+        f"rows/{number}": {"rank": rank, "text": random_text(750)}
+        for rank, number in enumerate(numbers)
+    }
+    writes = [{"key": key, "value": rows[key]} for key in sorted(rows)]
+    for start in range(0, count, together):
+        scene.back_end.transaction(writes[start : start + together])
+    return rows
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize(
+    ("mebibytes", "pages", "rate", "watch", "stall"),
+    [
+        pytest.param(256, 300, 10 * SLOW_RATE, PATTERN, 0, id="300 pages"),
+        pytest.param(512, 600, SLOW_RATE, PATTERN, 0, id="600 slow pages"),
+        pytest.param(512, 1000, SLOW_RATE, LIVE_QUERY, 2, id="1000 stalled live queries"),
+    ],
+)
+def test_a_burst_disconnects_nobody(
+    scene: Scene, audience: Audience, mebibytes: int, pages: int, rate: int, watch: Any, stall: int
+) -> None:
+    serve_on_machine(scene, mebibytes)
+    write_rows(scene, 2000)
+    audience.open(pages, watch)
+    audience.rate = rate
+    began = time.monotonic()
+    with ThreadPoolExecutor(1) as back_end:
+        burst = back_end.submit(write_rows, scene, 2000)
+        time.sleep(stall)
+        audience.read_until(burst.done, "the burst")
+    rows = list(burst.result().items())
+    audience.read_until_shown(dict(rows[:QUERY_ROWS] if watch is LIVE_QUERY else rows))
+    closed = pages - len(audience.open_pages)
+    print(f"measured: {closed} of {pages} closed, current after {time.monotonic() - began:.1f} s")
+    assert closed == 0
+
+
+@pytest.mark.campaign
+def test_each_page_of_a_slow_crowd_keeps_advancing(scene: Scene, audience: Audience) -> None:
+    serve_on_machine(scene, 256)
+    write_rows(scene, 300)
+    audience.open(300, PATTERN)
+    audience.rate = SLOW_RATE
+    ending = Event()
+
+    def keep_writing() -> dict[str, Any]:
+        while True:
+            due = time.monotonic() + 0.1
+            rows = write_rows(scene, 300, together=300)
+            if ending.wait(due - time.monotonic()):
+                return rows
+
+    def advances() -> list[int]:
+        return [page.positions - 1 for page in audience.pages]
+
+    def has_run_enough() -> bool:
+        return max(advances()) >= 8 or len(audience.open_pages) < 300 or writing.done()
+
+    with ThreadPoolExecutor(1) as back_end:
+        writing = back_end.submit(keep_writing)
+        try:
+            # The fastest page takes the place of a clock, so a busy machine changes nothing.
+            audience.read_until(has_run_enough, "eight positions")
+        finally:
+            ending.set()
+    counts = advances()
+    audience.read_until_shown(writing.result())
+    closed = 300 - len(audience.open_pages)
+    spread = min(counts), statistics.median(counts), max(counts)
+    print(f"measured: {closed} of 300 closed; least, median and most positions: {spread}")
+    assert (closed, min(counts) >= 3) == (0, True)

@@ -96,7 +96,10 @@ def running_scene(directory: Path) -> Iterator[Scene]:
 
 
 class Scene:
-    """Call :meth:`serve`, :meth:`route`, :meth:`open_page`, :meth:`change` and :meth:`report`."""
+    """Call :meth:`serve`, :meth:`route`, :meth:`open_page`, :meth:`change` and :meth:`report`.
+
+    :ivar node: the node that was started last, which is the one that pages connect to.
+    """
 
     def __init__(self, directory: Path, network: Network, stack: ExitStack) -> None:
         self.network = network
@@ -117,14 +120,15 @@ class Scene:
         """Add or replace a file of the application. Call this before :meth:`serve`."""
         (self._app / name).write_text(text)
 
-    def serve(self, kind: str = "node") -> None:
+    def serve(self, kind: str = "node", **settings: str) -> None:
         """Start what the page connects to.
 
         :param kind: ``node``, ``worker``, ``reader``, ``instance``, or ``instances`` for two.
+        :param settings: further environment variables of the nodes, but not of instances.
         """
         Authority(self._directory / "ca").issue(self._directory)
         keys = f"privateKey={self._directory}/key.pem:certKey={self._directory}/cert.pem"
-        variables = {"NUN_HTTP_ADDR": f"0.0.0.0:{HTTP_PORT},ssl:{TLS_PORT}:{keys}"}
+        variables = {"NUN_HTTP_ADDR": f"0.0.0.0:{HTTP_PORT},ssl:{TLS_PORT}:{keys}", **settings}
         if kind == "instance":
             self._start_instances(HTTP_PORT)
         elif kind == "instances":
@@ -154,6 +158,7 @@ class Scene:
         node = Process(self._directory / name, variables=variables, before=["env"])
         self._stack.enter_context(node)
         wait_until(lambda: "is ready" in node.log, "the node")
+        self.node = node
         return node
 
     def _start_instances(self, *ports: int) -> None:
