@@ -30,6 +30,9 @@ RECEIVE_BUFFER = 16 << 10
 """Linux doubles this, which gives about what a line of 2 Mbit/s carries in a round trip."""
 SEGMENT_BYTES = 1460
 TICK_SECONDS = 0.05
+LOAD_TICK_SECONDS = 0.01
+LOADS_AT_ONCE = 25
+"""Pages arrive in small groups, so that the first load is no burst itself."""
 PATIENCE = 4 * LIMIT
 """The timeout of a wait for all pages, in seconds."""
 LOGIN, WATCH = 1, 2
@@ -164,26 +167,34 @@ class Audience:
 
     def open(self, count: int, watch: dict[str, Any], has_tls: bool = False) -> None:
         """Open pages that pass these parameters to ``watch``, and wait until all have loaded."""
-        for number in range(count):
-            self.pages.append(LightPage(_connect(FIRST_ADDRESS + number, has_tls), watch))
-            if number % 100 == 99 or number == count - 1:
-                self.read_until(lambda: all(page.positions for page in self.open_pages), "a load")
+        for start in range(0, count, LOADS_AT_ONCE):
+            for number in range(start, min(start + LOADS_AT_ONCE, count)):
+                self.pages.append(LightPage(_connect(FIRST_ADDRESS + number, has_tls), watch))
+            self.read_until(self._have_all_loaded, "the first load", LOAD_TICK_SECONDS)
         assert len(self.open_pages) == count, "pages were closed while they loaded"
+
+    def _have_all_loaded(self) -> bool:
+        return all(page.positions for page in self.open_pages)
 
     @property
     def open_pages(self) -> list[LightPage]:
         """The pages that the node has not closed."""
         return [page for page in self.pages if not page.is_closed]
 
-    def read_until(self, condition: Callable[[], object], what: str) -> None:
-        """Let all lines carry data until the condition is true."""
+    def read_until(
+        self, condition: Callable[[], object], what: str, tick: float = TICK_SECONDS
+    ) -> None:
+        """Let all lines carry data until the condition is true.
+
+        :param tick: the seconds between two reads of a page.
+        """
         deadline = time.monotonic() + PATIENCE
         while not condition():
             began = time.monotonic()
             assert began < deadline, f"waited {PATIENCE:g} s in vain for {what}"
             for page in self.pages:
-                page.read(round(self.rate / 8 * TICK_SECONDS))
-            time.sleep(max(0.0, began + TICK_SECONDS - time.monotonic()))
+                page.read(round(self.rate / 8 * tick))
+            time.sleep(max(0.0, began + tick - time.monotonic()))
 
     def read_until_shown(self, rows: dict[str, Any]) -> None:
         """Let all lines carry data until each page shows these rows or is closed."""
