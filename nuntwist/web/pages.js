@@ -17,12 +17,11 @@ import { failure, isAboutRights, safely } from "./errors.js";
  * until its subscription is `requested`, and is then `subscribed` or `refused`. `turn` is its place
  * in that queue. `scanned` is the number of its rows with those that the function has left out; it
  * is known only while the page is current, and a node of 2.1.0 does not send it. `latest`
- * has its last result as the node sent it. With `isWithheld`, the page may have lost its right, and
- * waits for a retry of its watch.
+ * has its last result as the node sent it.
  * @typedef {{size: number, after: string, until?: string, rows: Map<string, any>, received: number,
  *   state: "queued" | "requested" | "subscribed" | "refused", turn: number, stop?: () => void,
  *   scanned?: number, fromCache?: boolean, latest: {result?: CallResult},
- *   error?: NuntwistError, isWithheld?: boolean}} LoadedPage */
+ *   error?: NuntwistError}} LoadedPage */
 
 /** The largest `size` that a node accepts. */
 const MAX_PAGE_SIZE = 100;
@@ -172,18 +171,11 @@ export class Pages {
     page.stop = this.#watches.watchCall(
       name,
       { ...args, page: { size, after, until } },
-      (result, { fromCache }) =>
-        result === undefined ? this.#withhold(page) : this.#receive(page, result, fromCache),
+      // A withdrawn result is followed by an error or a restart, which decides about the rows.
+      (result, { fromCache }) => result === undefined || this.#receive(page, result, fromCache),
       (error, isSubscribed) => this.#fail(page, error, isSubscribed),
       page.latest,
     );
-  }
-
-  /** Hide the list because a page's result is withdrawn, unless an error or a restart follows at
-   * once, and decides about the rows. @param {LoadedPage} page */
-  #withhold(page) {
-    page.isWithheld = true;
-    queueMicrotask(() => page.isWithheld && this.#pages.includes(page) && this.#show());
   }
 
   /** @param {LoadedPage} page
@@ -197,7 +189,6 @@ export class Pages {
     const rows = new Map(result.ids.map((id, index) => [id, result.items[index]]));
     this.#hasValidCursor ||= !fromCache && !!(page.after || page.until);
     page.state = "subscribed";
-    page.isWithheld = false;
     page.error = undefined;
     // An enlarged page can bring more items than the load has asked for.
     if (!page.received) this.#keepAtLeast(this.#count() + rows.size);
@@ -282,7 +273,6 @@ export class Pages {
   /** @param {LoadedPage} page @param {NuntwistError} error @param {boolean} isSubscribed */
   #fail(page, error, isSubscribed) {
     if (!this.#pages.includes(page)) return;
-    page.isWithheld = false;
     /** @type {ErrorData} */
     const { reason, retry_after_ms: wait = 0 } = error.data;
     if (reason === "unknown_cursor" && this.#hasValidCursor) return this.restart();
@@ -324,15 +314,10 @@ export class Pages {
     return this.#pages.find(({ error }) => error && isAboutRights(error))?.error;
   }
 
-  #isWithheld() {
-    return this.#pages.some(({ isWithheld }) => isWithheld);
-  }
-
   /** @returns {PagingStatus} */
   #status() {
     const last = this.#pages[this.#pages.length - 1];
     if (this.#denial()) return "failed";
-    if (this.#isWithheld()) return "loading";
     if (last.until !== undefined) return last.until ? "canLoadMore" : "exhausted";
     if (last.error) return "failed";
     return last.after && this.#count() ? "loadingMore" : "loading";
@@ -341,7 +326,7 @@ export class Pages {
   #show() {
     const denial = this.#denial();
     const list = {
-      items: denial || this.#isWithheld() ? [] : [...mergedRows(this.#pages).values()],
+      items: denial ? [] : [...mergedRows(this.#pages).values()],
       status: this.#status(),
       error: denial ?? this.#error(),
       fromCache: this.#pages.some(({ fromCache }) => fromCache),

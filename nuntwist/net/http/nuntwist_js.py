@@ -25,6 +25,14 @@ MODULES: Final = {
 
 _IMPORT: Final = re.compile(rb'^import (?:type )?\{[^}]*\} from "\./(\w+)\.js";\n', re.MULTILINE)
 _EXPORT: Final = re.compile(rb"^export (?:\{\};)?", re.MULTILINE)
+_TRAILING_SEPARATOR: Final = re.compile(rb",\n(?= *[)\]}])|;\n(?= *})")
+
+
+def _minified(text: bytes) -> bytes:
+    """Remove the comments and the white space of a module, and the commas and semicolons that the
+    formatter puts before a closing bracket. No string of the module may span several lines."""
+    minified: bytes = jsmin(_TRAILING_SEPARATOR.sub(b"\n", text))
+    return minified
 
 
 def joined(template: str, entry: str = "nuntwist") -> bytes:
@@ -60,11 +68,11 @@ def module_response(path: bytes) -> tuple[bytes, Headers]:
     if path == b"/nuntwist.js":
         # Import the cache module under a prefixed name, so that an application can serve its own
         # ``/cache.js`` from the public directory.
-        text = jsmin(joined("{}.js")).replace(b'"./cache.js"', b'"./nuntwist-cache.js"')
+        text = _minified(joined("{}.js")).replace(b'"./cache.js"', b'"./nuntwist-cache.js"')
     elif path == b"/nuntwist-cache.js":
-        text = jsmin(joined("{}.js", "cache"))
+        text = _minified(joined("{}.js", "cache"))
     elif path == b"/nuntwist-accounts.js":
-        text = jsmin(files("nuntwist.web").joinpath("accounts.js").read_bytes())
+        text = _minified(files("nuntwist.web").joinpath("accounts.js").read_bytes())
     else:
         text = joined("types/{}.d.ts")
     headers = (

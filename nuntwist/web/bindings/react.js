@@ -310,7 +310,7 @@ export function usePages(db, name, args = {}, options) {
         options ?? {},
         // Only a refusal of access replaces the list, and is retried like that of any other hook.
         (list) => (list.error && isAboutRights(list.error)) || onResult(list),
-        (error, isSubscribed) => isAboutRights(error) && onError(error, isSubscribed),
+        (error) => isAboutRights(error) && onError(error),
       );
   }
   const { data, error, retry } = useResult(db, start, texts, {

@@ -2,8 +2,8 @@ import { NuntwistError } from "./errors.js";
 import { NodeClock } from "./node_clock.js";
 import type { Problem, Settings, Status } from "./nuntwist.js";
 import type { Login, Users } from "./users.js";
-import type { Changes, LoginResult } from "./wire.js";
-import type { Published, SocketMethods, WatchResult, WireResponse } from "./wire.js";
+import type { Changes, Ended, LoginResult } from "./wire.js";
+import type { Published, SocketMethods, WireResponse } from "./wire.js";
 export type Asked = {
     method: string;
     onResult?: (result: any) => void;
@@ -45,6 +45,15 @@ export type ConnectionEvents = {
     onChanges: (changes: Changes) => void;
     onPublished: (message: Published) => void;
     /**
+     * The user has lost the right to some subscriptions.
+     * The others go on.
+     */
+    onRevoked: (message: Ended) => void;
+    /**
+     * A watch that was forbidden is allowed now.
+     */
+    onGranted: () => void;
+    /**
      * A response that is not for `ask`.
      */
     onResponse: (response: WireResponse) => void;
@@ -54,10 +63,6 @@ export type ConnectionEvents = {
      * or after the outage.
      */
     onNotDone: (id: WireResponse["id"], pause?: number) => void;
-    /**
-     * A liveness probe returned the log position.
-     */
-    onPosition: (position: string) => void;
     /**
      * The socket is about to be dropped for a reconnect.
      */
@@ -144,8 +149,8 @@ export declare class ClientConnection {
     ask<Method extends keyof SocketMethods>(method: Method, params: SocketMethods[Method]["params"], onResult?: (result: SocketMethods[Method]["result"]) => void): Promise<SocketMethods[Method]["result"]>;
     /** Send an empty watch as a health check. A node whose data may be stale refuses it, which causes
      * a reconnect unless the session is paused.
-     * @param {(result: WatchResult) => void} [onResult] @returns {Promise<unknown>} */
-    probe(onResult?: (result: WatchResult) => void): Promise<unknown>;
+     * @returns {Promise<unknown>} */
+    probe(): Promise<unknown>;
     /** Drop the socket, and try the next URL after a back-off.
      * @param {number} [least] the minimum delay that the node has requested, in milliseconds
      * @param {Problem} [problem] why the attempt has failed, if its socket has opened

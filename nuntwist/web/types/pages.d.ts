@@ -17,7 +17,6 @@ export type LoadedPage = {
         result?: CallResult;
     };
     error?: NuntwistError;
-    isWithheld?: boolean;
 };
 /** The pages of one call of `watchPages`. */
 export declare class Pages {

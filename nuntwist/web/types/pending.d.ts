@@ -47,8 +47,6 @@ export declare class Pending {
     hasTime(key: string, time: any): boolean;
     /** The number of pending writes. */
     get size(): number;
-    /** How many writes have settled so far. */
-    get settledCount(): number;
     /** Return a promise that is fulfilled when the writes that are pending now have settled, however
      * many follow them; undefined if none is pending.
      * @returns {Promise<void> | undefined} */

@@ -22,7 +22,7 @@ export interface Watched<Data> {
   truncated: boolean;
   /**
    * Why the watch was refused. A lost connection is not an error. The hook tries again for a new
-   * user, and after `forbidden` also when the roles change or a pending write finishes.
+   * user, and after `forbidden` also when the user gains the right.
    */
   error: NuntwistError | undefined;
   /**

@@ -1,8 +1,8 @@
+import { NuntwistError } from "./errors.js";
 import { KeyMap } from "./maps.js";
 import type { Cache } from "./cache.js";
 import type { ClientConnection } from "./connection.js";
-import type { NuntwistError } from "./errors.js";
-import type { CallResult, Changes, KeyChange, NodeFields } from "./wire.js";
+import type { CallResult, Changes, Ended, KeyChange, NodeFields } from "./wire.js";
 export type Subscription = {
     /**
      * Equal subscriptions have the same name. That of a pattern is the pattern.
@@ -44,15 +44,14 @@ export type Subscription = {
      */
     expected?: CallResult;
     /**
-     * It is fulfilled when the writes have settled that were
-     * pending at its request. They may not have run before it, and may grant the right to watch.
+     * The subscriptions of its last `watch` request.
      */
-    earlierWrites?: Promise<void>;
+    request?: Subscription[];
     /**
-     * Whether it is a retry after such writes. Its next request then
-     * keeps `earlierWrites` as it is, so that later writes do not count.
+     * The id of its window at the node. `id` follows when the response is
+     * applied.
      */
-    hasWaited?: boolean;
+    window?: string;
 };
 export type Window = {
     keys: string[];
@@ -80,7 +79,7 @@ export type StateEvents = {
     onCoverage: (pattern: string) => void;
     /**
      * The node has
-     * refused a subscription.
+     * refused a subscription, or revoked it.
      */
     onRefusal: (subscription: Subscription, error: NuntwistError) => void;
     /**
@@ -95,15 +94,10 @@ export type StateEvents = {
      * Whether writes wait that must precede the watches.
      */
     hasWrites: () => boolean;
-    /**
-     * See `Pending.whenSettled`.
-     */
-    whenSettled: () => Promise<void> | undefined;
 };
 /** @import { Cache } from "./cache.js" */
 /** @import { ClientConnection } from "./connection.js" */
-/** @import { NuntwistError } from "./errors.js" */
-/** @import { CallResult, Changes, KeyChange, NodeFields, WatchParams } from "./wire.js" */
+/** @import { CallResult, Changes, Ended, KeyChange, NodeFields, WatchParams } from "./wire.js" */
 /** @import { WatchResult, WatchTarget, WindowChange } from "./wire.js" */
 /** A subscription at the node: a key pattern, a live query or a query function.
  * @typedef {object} Subscription
@@ -119,10 +113,9 @@ export type StateEvents = {
  * @property {string} [cachedAt] The log position of its data from the cache, until the node responds.
  * @property {CallResult} [expected] A function's probable first result, which the node need not
  *   send again.
- * @property {Promise<void>} [earlierWrites] It is fulfilled when the writes have settled that were
- *   pending at its request. They may not have run before it, and may grant the right to watch.
- * @property {boolean} [hasWaited] Whether it is a retry after such writes. Its next request then
- *   keeps `earlierWrites` as it is, so that later writes do not count. */
+ * @property {Subscription[]} [request] The subscriptions of its last `watch` request.
+ * @property {string} [window] The id of its window at the node. `id` follows when the response is
+ *   applied. */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
  * function has a `result`, and no keys.
@@ -137,11 +130,10 @@ export type StateEvents = {
  * @property {(pattern: string) => void} onCoverage `covers` or `fieldsOf` is about to change for
  *   keys of a pattern.
  * @property {(subscription: Subscription, error: NuntwistError) => void} onRefusal The node has
- *   refused a subscription.
+ *   refused a subscription, or revoked it.
  * @property {() => void} onResponse A `watch` response has arrived.
  * @property {() => void} onCacheRead A subscription was looked up in the offline cache.
- * @property {() => boolean} hasWrites Whether writes wait that must precede the watches.
- * @property {() => Promise<void> | undefined} whenSettled See `Pending.whenSettled`. */
+ * @property {() => boolean} hasWrites Whether writes wait that must precede the watches. */
 /** The most keys that the result of a live query can have. */
 export declare const MAX_IN_WINDOW = 1000;
 /** A copy of the watched part of the database. It knows nothing of pending writes.
@@ -195,6 +187,9 @@ export declare class SubscriptionState {
     watch(subscription: Subscription): Promise<void>;
     /** @param {string} name */
     unwatch(name: string): void;
+    /** Refuse the subscriptions whose right the user has lost.
+     * @param {Ended} message */
+    revoke({ patterns, error }: Ended): void;
     /** Request the subscriptions that have waited, if that is possible now. Patterns that were loaded
      * fetch only the changes that they have missed. */
     requestWaiting(): void;

@@ -20,8 +20,8 @@ export interface CollectionSettings {
  * pattern. Each call of `insert`, `update` or `delete` is one transaction on the node. If the node
  * refuses it, TanStack DB rolls it back, and `isPersisted.promise` fails with a `NuntwistError`.
  * If the node refuses the watch, the collection becomes empty and has the status `error`. It
- * tries again for a new user, and after `forbidden` also when the roles change or a pending write
- * finishes. `collection.utils.retry()` tries again at once. `collection.utils.isTruncated()` says
+ * tries again for a new user, and after `forbidden` also when the user gains the right.
+ * `collection.utils.retry()` tries again at once. `collection.utils.isTruncated()` says
  * whether a query without `limit` or `last` matches more than the 1,000 keys of the collection.
  *
  * @throws TypeError if the pattern does not end with `*`.

@@ -40,16 +40,14 @@ export type Watch = {
      */
     retryTimer?: ReturnType<typeof setTimeout>;
     /**
-     * The writes after which its last refusal is tried again.
+     * Whether it was started by the retry after the pending writes.
      */
-    earlierWrites?: Promise<void>;
+    isLastTry?: boolean;
     /**
-     * Reports the refusal if the retry has not
-     * succeeded within REPORT_REFUSAL_MS.
+     * Limits the wait of a refusal's report.
      */
     reportTimer?: ReturnType<typeof setTimeout>;
 };
-export type Retry = Pick<Subscription, "hasWaited" | "earlierWrites">;
 /** The watches and listeners of a client. A change marks the watches that it affects, and `notify`
  * visits only these. */
 export declare class Watches {
@@ -69,7 +67,7 @@ export declare class Watches {
     /** Empty all results, and watch again in a new session.
      * @param {SubscriptionState} state @param {Pending} pending */
     restart(state: SubscriptionState, pending: Pending): void;
-    /** Try the refused watches again, because a login may have brought other rights. */
+    /** Try the refused watches again, because the user may have other rights now. */
     retry(): void;
     /** Begin a watch; returns a function that ends it.
      * @param {string} pattern @param {Query} options @param {Function} callback
@@ -99,11 +97,8 @@ export declare class Watches {
     /** Call the loaded watches whose results have changed. They all show the last complete log
      * position, with the pending writes applied. */
     notify(): void;
-    /** Stop the watches that the node has refused, and report that. A watch is retried after the next
-     * login, or after the wait of a rate limit, if that can help. Otherwise it ends.
-     *
-     * A forbidden watch is also retried when its earlier writes have settled. Its refusal is reported
-     * if that retry fails, or after REPORT_REFUSAL_MS.
+    /** Stop the watches that the node has refused, and report that. A watch is retried later, if
+     * another right or the end of a rate limit can help. Otherwise it ends.
      * @param {Subscription | undefined} subscription of the watches; undefined for all
      * @param {NuntwistError} error */
     refuse(subscription: Subscription | undefined, error: NuntwistError): void;

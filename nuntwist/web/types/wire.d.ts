@@ -183,10 +183,14 @@ export interface Published {
     from: string;
 }
 export interface Ended {
+    /** Keys, patterns and ids of windows. */
+    patterns: string[];
+    /** With an error, only the subscriptions in `patterns` have ended, and the session goes on. */
+    error?: WireError;
     reason: string;
 }
 export interface NodeEvent {
-    event: "paused" | "resumed" | "token-expiring" | "receiving";
+    event: "granted" | "paused" | "resumed" | "token-expiring" | "receiving";
     /** A number of seconds, for `paused` and `token-expiring`. */
     text?: string;
 }

@@ -1,4 +1,4 @@
-// A watch that overtakes the write which grants its right is tried again after that write.
+// A forbidden watch starts again on `granted`, and once after the writes that it may have overtaken.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { keepWatching } from "../../../nuntwist/web/bindings/watching.js";
@@ -31,12 +31,12 @@ async function room(t) {
   };
 }
 
-test("a forbidden watch gets its data after the earlier writes, and ignores later ones", async (t) => {
+test("a forbidden watch gets its data after the pending writes, also without `granted`", async (t) => {
   const { node, events, watch, methods, write } = await room(t);
   const earlier = [write("members/ann"), write("other")];
   watch();
-  write("later");
   await node.refuse("forbidden");
+  write("later");
   await earlier[0]();
   assert.deepEqual(methods(), ["unwatch"]);
   await node.respond({});
@@ -51,8 +51,8 @@ test("it is not retried again after those writes, although further writes are pe
   const join = write("members/ann");
   watch();
   watch();
-  const later = write("later");
   await node.refuse("forbidden");
+  const later = write("later");
   await node.respond({});
   await join();
   await node.refuse("forbidden");
@@ -62,23 +62,47 @@ test("it is not retried again after those writes, although further writes are pe
   assert.deepEqual([methods(), events.length], [["unwatch"], 2]);
 });
 
-test("it is retried each second while writes settle, and so need not wait for all", async (t) => {
+test("on `granted` it need not wait for all writes, and is not retried after them", async (t) => {
   const { node, events, watch, methods, write } = await room(t);
-  const [first, join] = ["first", "members/ann", "slow"].map(write);
+  const [first, join, slow] = ["first", "members/ann", "slow"].map(write);
   watch();
   await node.refuse("forbidden");
   await node.respond({});
-  t.mock.timers.tick(1000);
-  assert.deepEqual(methods(), []);
   await first();
-  t.mock.timers.tick(1000);
-  await node.refuse("forbidden");
-  await node.respond({});
+  t.mock.timers.tick(2000);
+  assert.deepEqual(methods(), []);
   await join();
-  t.mock.timers.tick(1000);
+  await node.grant();
   await node.load({ "messages/1": "hello" });
+  await slow();
   t.mock.timers.tick(5000);
-  assert.deepEqual(events, [1]);
+  assert.deepEqual([events, methods()], [[1], []]);
+});
+
+test("`granted` restarts each refused watch, and reports no refusal twice", async (t) => {
+  const { node, db, events, onError, watch, methods } = await room(t);
+  watch();
+  db.watch("secret", ignore, onError);
+  db.watch("wrong", ignore, onError);
+  for (const kind of ["forbidden", "forbidden", "invalid"]) await node.refuse(kind);
+  node.requests = [];
+  await node.grant();
+  assert.deepEqual(methods(), ["watch", "watch"]);
+  await node.load({ "messages/1": "hello" });
+  await node.refuse("forbidden");
+  assert.deepEqual(events, ["forbidden", "forbidden", "invalid", 1]);
+});
+
+test("`granted` is not lost if it arrives together with the login and the refusal", async (t) => {
+  const { node, events, watch } = await room(t);
+  watch();
+  await node.reconnect(t);
+  node.respond({ user: null, time: 0 });
+  node.refuse("forbidden");
+  await node.grant();
+  await node.respond({});
+  await node.load({ "messages/1": "hello" });
+  assert.equal(events.at(-1), 1);
 });
 
 test("after its report, it is retried only when all earlier writes have settled", async (t) => {
@@ -115,7 +139,6 @@ for (const [kind, hasWrite] of [["forbidden", false], ["invalid", true]]) {
     const { node, events, watch, write } = await room(t);
     if (hasWrite) write("earlier");
     watch();
-    write("later");
     await node.refuse(kind);
     assert.deepEqual(events, [kind]);
   });
@@ -154,26 +177,33 @@ for (const [name, second, expected] of [
   ["gets its result", { digest: "E", value: 7 }, 7],
   ["fails if it raises that again", FORBIDDEN_RUN, "forbidden"],
 ]) {
-  test(`a query function that itself raises forbidden is retried, and ${name}`, async (t) => {
-    const { node, db, events, onError, write } = await room(t);
-    const run = async (result) => {
-      await node.chunk({}, [{ id: "W", ...result }]);
-      await node.respond({ position: "1-9-0", reset: true, window: "W" });
-    };
+  test(`a query function that itself raises forbidden waits for the writes, and ${name}`, async (t) => {
+    const { node, db, events, onError, methods, write } = await room(t);
     const join = write("members/ann");
     db.watchCall("unread", {}, (count) => events.push(count), onError);
-    write("later");
-    await run(FORBIDDEN_RUN);
-    await node.respond({});
-    assert.deepEqual(events, []);
+    await node.chunk({}, [{ id: "W", ...FORBIDDEN_RUN }]);
+    await node.respond({ position: "1-9-0", reset: true, window: "W" });
+    await node.change({}, [{ id: "W", ...second }]);
+    assert.ok(!events.includes("forbidden"));
     await join();
-    await run(second);
-    t.mock.timers.tick(5000);
     assert.deepEqual(events, [expected]);
+    t.mock.timers.tick(5000);
+    assert.deepEqual([events, methods()], [[expected], []]);
   });
 }
 
-test("after a reconnect, its data is cleared, and nothing else waits for it", async (t) => {
+test("such a function reports its error after five seconds, and stays subscribed", async (t) => {
+  const { node, db, events, write } = await room(t);
+  write("stuck");
+  db.watchCall("unread", {}, (count) => events.push(count), (_, isSubscribed) => events.push(isSubscribed));
+  await node.chunk({}, [{ id: "W", ...FORBIDDEN_RUN }]);
+  await node.respond({ position: "1-9-0", reset: true, window: "W" });
+  t.mock.timers.tick(5000);
+  await node.change({}, [{ id: "W", digest: "E", value: 7 }]);
+  assert.deepEqual(events, [true, 7]);
+});
+
+test("a watch that had loaded reports its refusal at once, and is still retried", async (t) => {
   const { node, db, events, watch } = await room(t);
   let votes;
   watch();
@@ -185,18 +215,16 @@ test("after a reconnect, its data is cleared, and nothing else waits for it", as
   await node.respond({ user: null, time: 0 });
   const join = node.requests.findIndex(({ method }) => method === "set");
   const [{ id }] = node.requests.splice(join, 1);
-  // The watches that have followed the login are repeated behind the write.
   await node.refuse("forbidden");
   await node.load({ votes: 2 });
-  await node.refuse("forbidden");
-  assert.deepEqual([events, votes, db.status], [[1, 0], 2, "online"]);
+  assert.deepEqual([events, votes, db.status], [[1, 0, "forbidden"], 2, "online"]);
   await node.respond({});
   await node.send({ id, result: { version: "1" } });
   await node.load({ "messages/1": "hello", "messages/2": "again" });
-  assert.deepEqual(events, [1, 0, 2]);
+  assert.deepEqual(events, [1, 0, "forbidden", 2]);
 });
 
-test("a paged list is hidden while it waits", async (t) => {
+test("a paged list that had loaded fails at once, and recovers", async (t) => {
   const { node, db, events, onError } = await room(t);
   const run = async () => {
     await node.chunk({}, [{ id: "W", digest: "D", value: { items: ["hello"], ids: ["1"], end: "" } }]);
@@ -214,10 +242,10 @@ test("a paged list is hidden while it waits", async (t) => {
   await node.respond({ user: null, time: 0 });
   const { id } = node.requests.shift();
   await node.refuse("forbidden");
-  assert.deepEqual([list.items, list.status], [[], "loading"]);
+  assert.deepEqual([list.items, list.status], [[], "failed"]);
   await node.send({ id, result: { version: "1" } });
   await runAll();
-  assert.deepEqual([list.items, list.status, events], [["hello"], "exhausted", []]);
+  assert.deepEqual([list.items, list.status, events], [["hello"], "exhausted", ["forbidden"]]);
 });
 
 for (const [name, end] of [
@@ -239,28 +267,14 @@ for (const [name, end] of [
   });
 }
 
-test("a binding reports a refusal although writes keep finishing, and tries again", async (t) => {
-  const { node, db, events, onError, write } = await room(t);
+test("a binding watches again on `granted`, and not after each write", async (t) => {
+  const { node, db, events, onError, methods, write } = await room(t);
   keepWatching(db, "messages/*", {}, { onResult: (messages) => events.push(messages.size), onError });
-  await node.load();
-  await node.reconnect(t);
-  await node.respond({ user: null, time: 0 });
   await node.refuse("forbidden");
   await node.respond({});
-  assert.deepEqual(events.splice(0), [0, 0, "forbidden"]);
-  const first = write("other");
-  write("stuck");
-  const join = write("members/ann");
-  await settle();
-  await first();
-  await node.refuse("forbidden");
-  await node.respond({});
-  await join();
-  t.mock.timers.tick(5000);
-  assert.deepEqual(events, ["forbidden"]);
-  // The client's own retry is still in flight when the binding starts a new watch.
-  await node.refuse("forbidden");
-  await node.respond({});
+  await write("other")();
+  assert.deepEqual(methods(), []);
+  await node.grant();
   await node.load({ "messages/1": "hello" });
   assert.deepEqual(events, ["forbidden", 1]);
 });

@@ -70,6 +70,17 @@ export class ScriptedNode {
     return this.send({ method: "changes", params });
   }
 
+  /** End the subscriptions of some patterns or windows, whose right the user has lost. */
+  revoke(...patterns) {
+    const error = { message: "forbidden", data: { kind: "forbidden" } };
+    return this.send({ method: "ended", params: { patterns, reason: "rights", error } });
+  }
+
+  /** Announce that a refused watch is allowed now. */
+  grant() {
+    return this.send({ method: "event", params: { event: "granted", text: "" } });
+  }
+
   /** Respond to the oldest request. */
   respond(result) {
     return this.send({ id: this.requests.shift().id, result });

@@ -59,9 +59,9 @@ def test_each_served_module_can_be_parsed(path: str) -> None:
     assert done.returncode == 0, done.stderr[-500:].decode()
 
 
-def test_the_javascript_client_is_at_most_42_kib_with_gzip() -> None:
+def test_the_javascript_client_is_at_most_41_kib_with_gzip() -> None:
     # The size differs by about 100 bytes between builds of zlib.
-    assert len(gzip.compress(module_response(b"/nuntwist.js")[0])) <= 42 * 1024
+    assert len(gzip.compress(module_response(b"/nuntwist.js")[0])) <= 41 * 1024
 
 
 def test_private_names_are_served_unchanged_so_that_stack_traces_are_readable() -> None:
