@@ -243,7 +243,7 @@ test("a change of user resets the hooks to loading, and restarts a refused watch
   }
 });
 
-test("a refused watch is retried after the client's own writes, and keeps its error until it succeeds", async (t) => {
+test("a refused watch starts when the user joins, and keeps its error until then", async (t) => {
   const db = open(t, "rooms", null);
   const view = mount(useWatch, db, "messages/a/*");
   t.after(view.unmount);
@@ -255,13 +255,13 @@ test("a refused watch is retried after the client's own writes, and keeps its er
   view.results = [];
   await db.set(`members/b/${db.user}`, true);
   await db.count("members/*");
-  assert.deepEqual([db.watches.begun, view.last.error.kind], [begun + 1, "forbidden"]);
+  assert.deepEqual([db.watches.begun, view.last.error.kind], [begun, "forbidden"]);
   await db.set(`members/a/${db.user}`, true);
   await until(() => view.last.data);
   assert.ok(view.results.every(({ loading }) => !loading));
   assert.deepEqual([view.last.error, db.watches.open, counts], [undefined, 1, [1, 0, 1, 0]]);
   await db.set(`members/c/${db.user}`, true);
-  assert.equal(db.watches.begun, begun + 2);
+  assert.equal(db.watches.begun, begun);
 });
 
 test("retry restarts a refused watch, and does nothing for an open or unmounted one", async (t) => {

@@ -1,4 +1,5 @@
-"""A subscription that has overtaken the writes that grant its right is requested again."""
+"""A subscription that has overtaken the writes that grant its right is requested again, and one
+that loses its right ends alone."""
 
 from __future__ import annotations
 
@@ -59,10 +60,10 @@ SUBSCRIPTIONS: dict[str, Callable[[client.Database], client.Stream[Any]]] = {
 class Visitor(MemoryDatabase):
     """A visitor who can write without waiting."""
 
-    def __init__(self) -> None:
+    def __init__(self, **settings: Any) -> None:
         self.site = site_with_functions(rules=RULES, code=CODE)
         self.site.set({"messages/a/1": "hello"})
-        super().__init__(self.site.node, "d", token=token_of("ann"))
+        super().__init__(self.site.node, "d", token=token_of("ann"), **settings)
 
     def begin(self, key: str) -> GiveUp:
         params = {"key": key, "value": Raw(b"true")}
@@ -197,3 +198,33 @@ def test_a_waiting_watch_survives_a_reconnect() -> None:
     db.driver.is_cut = False
     assert messages.next(90) == {"messages/a/1": "hello"}
     assert db.count_watches("messages/a/*") == 3
+
+
+@pytest.mark.parametrize("kind", [kind for kind in SUBSCRIPTIONS if "own check" not in kind])
+def test_a_lost_right_ends_the_streams_that_need_it_and_no_others(kind: str) -> None:
+    db = Visitor()
+    db.set(MEMBER, True)
+    with (
+        SUBSCRIPTIONS[kind](db) as first,
+        SUBSCRIPTIONS[kind](db) as second,
+        db.watch("notes/*") as notes,
+    ):
+        assert notes.next(1) == {}
+        db.driver.sent.clear()
+        db.site.back_end.call("remove", key=MEMBER)
+        db.site.set({"notes/1": 1})
+        assert notes.next(1) == {"notes/1": 1}
+        for stream in (first, second):
+            with pytest.raises(client.Forbidden):
+                stream.next(1)
+        assert [json.loads(text)["method"] for text in db.driver.sent] == ["unwatch"]
+
+
+def test_a_granted_right_is_not_reported_as_an_event() -> None:
+    events: list[str] = []
+    db = Visitor(on_event=lambda event, _text: events.append(event))
+    with pytest.raises(client.Forbidden):
+        db.watch("messages/a/*").next(1)
+    db.set(MEMBER, True)
+    assert db.watch("messages/a/*").next(1) == {"messages/a/1": "hello"}
+    assert events == []
