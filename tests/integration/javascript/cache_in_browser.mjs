@@ -338,6 +338,20 @@ test("a refused watch is deleted from the cache, and a refused login deletes the
   await untilStored("a/1", undefined);
 });
 
+test("a revoked watch is deleted from the cache, and stored again when its right returns", async () => {
+  const db = open({ database: "chat", token: undefined });
+  await db.ready;
+  await Promise.all([db.set(`members/${db.user}`, true), db.set("room/1", 1)]);
+  const seen = follow(db, "room/*");
+  await untilStored("room/*", { "room/1": 1 });
+  await db.remove(`members/${db.user}`);
+  await untilStored("room/*", undefined);
+  equal([seen.state, seen.errors], [[], ["forbidden"]]);
+  await db.set(`members/${db.user}`, true);
+  await untilStored("room/*", { "room/1": 1 });
+  equal([seen.state, net.sockets.length], [[["room/1", 1]], 1]);
+});
+
 // test_cache.py lowers the size limit to 100,000 bytes for cases whose title begins with "limit".
 test("limit: the least recently used watch is evicted", async () => {
   const text = "x".repeat(28_000), names = async () => Object.keys(await stored());

@@ -34,6 +34,13 @@ create = "anyone"
 owner = "owner"
 created = "at"
 order_by = ["at"]
+
+[keys."members/{user}"]
+write = "{user}"
+
+[keys."room/{id}"]
+list = "exists members/{me}"
+write = "anyone"
 """
 START = """async ([module, isOffline, persist]) => {
     if (isOffline) WebSocket = class extends WebSocket { constructor() { super("ws://[::1]:1"); } };

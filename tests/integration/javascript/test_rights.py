@@ -23,6 +23,7 @@ list = "exists members/{room}/{me}"
 [keys."notes/{id}"]
 list = "anyone"
 write = "anyone"
+rate = "1000/second"
 """
 
 
