@@ -186,6 +186,8 @@ test("a forbidden watch and a callback that throws do not affect other watches",
   await online(page);
   const late = follow(page, "hidden/1");
   await page.set("shown/1", 1);
+  // The report of the second refusal follows the retry after that write.
+  await until(() => errors.mock.callCount() > 1);
   assert.deepEqual([shown.keys, hidden.calls, late.calls], [{ "shown/1": 1 }, 0, 0]);
   assert.equal(errors.mock.callCount(), 2);
   errors.mock.restore();
