@@ -343,3 +343,16 @@ def test_a_claim_that_never_fits_delays_later_ones_only_once() -> None:
     assert not steps.claim(large, 200)
     assert steps.claim(small, 50)
     delivery.reserve.assert_called_once_with(50)
+
+
+@pytest.mark.usefixtures("only_small_steps")
+def test_a_row_that_is_removed_before_the_position_does_not_reach_a_new_watch() -> None:
+    site = site_with(output_total=100_000)
+    (line,) = slow_crowd(site, QUERY, 1)
+    line.page.changes()
+    write(site, rows(2))
+    site.back_end.call("remove", key="rows/000")
+    send(line.page, "watch", patterns=["rows/00*"])
+    line.read_all()
+    changes = [change for change in line.page.changes() if change["key"] == "rows/000"]
+    assert [change.get("removed") for change in changes] == [None, True]
