@@ -17,6 +17,8 @@ In reading order:
 
 - ``send_changes``   runs the passes
 - ``catch_up``       brings sessions that are behind up to date
+- ``catch_up_state`` what one such session has yet to be sent
+- ``step_writer``    writes the messages of one step of a catch-up
 - ``chunk_cache``    lets their catch-ups share encoded chunks of keys
 - ``large_steps``    lets them take turns at sending much at once
 - ``query_reruns``   runs query functions again when their results are stale

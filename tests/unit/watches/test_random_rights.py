@@ -20,7 +20,7 @@ from nuntwist.sessions import subscriptions
 from nuntwist.sessions.backlogs import Backlogs
 from nuntwist.sessions.watch_guards import Guard
 from nuntwist.sessions.watch_rights import WatchRights
-from nuntwist.watches import catch_up, chunk_cache, notifications
+from nuntwist.watches import catch_up, chunk_cache, notifications, step_writer
 from nuntwist.watches.notifications import Notifications
 from tests.support.memory_nodes.rooms import KINDS, Rooms, watch_params
 
@@ -323,7 +323,7 @@ class Trial:
 
 def run_trials(monkeypatch: pytest.MonkeyPatch, seeds: range) -> Counter[str]:
     monkeypatch.setattr(catch_up, "STEP_BYTES", 100)
-    monkeypatch.setattr(catch_up, "SHORT_REST", 50)
+    monkeypatch.setattr(step_writer, "SHORT_REST", 50)
     monkeypatch.setattr(chunk_cache, "MAX_CHUNK", 200)
     seen = Counter[str]()
     for seed in seeds:

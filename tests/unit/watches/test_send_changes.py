@@ -17,7 +17,7 @@ from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.sessions.cpu_usage import level_above_now
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.testing import MemoryNode, PageConnection
-from nuntwist.watches import catch_up, chunk_cache, send_changes
+from nuntwist.watches import catch_up, chunk_cache, send_changes, step_writer
 from nuntwist.watches.notifications import Notifications
 from tests.support.memory_nodes.busy_node import MS, BusyClock, Caller, call, run, send, visitor_at
 from tests.support.memory_nodes.rules import BOARDS, Site
@@ -276,9 +276,10 @@ def test_sessions_that_have_seen_different_states_all_get_the_present_windows(
         monkeypatch.setattr(send_changes, name, value)
     monkeypatch.setattr(window, "SPARE_NAMES", 0)
     monkeypatch.setattr(window, "SPARE_ITEMS", 0)
-    monkeypatch.setattr(catch_up, "WINDOW_BYTES", 100)
+    for module in (catch_up, step_writer):
+        monkeypatch.setattr(module, "WINDOW_BYTES", 100)
     monkeypatch.setattr(catch_up, "STEP_BYTES", 100)
-    monkeypatch.setattr(catch_up, "SHORT_REST", 50)
+    monkeypatch.setattr(step_writer, "SHORT_REST", 50)
     monkeypatch.setattr(chunk_cache, "MAX_CHUNK", 100)
     # With some seeds, a catch-up must reach the newest state in steps, while the rows change.
     monkeypatch.setattr(catch_up, "LAST_BYTES", rng.choice([0, 1_000_000]))

@@ -1,0 +1,107 @@
+"""Turns the keys and live queries of one step of a catch-up into messages."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from nuntwist.database.queries.window import UNKNOWN
+from nuntwist.sessions.session import Session
+from nuntwist.sessions.topics import LiveTopic
+from nuntwist.watches.catch_up_state import CatchUpState
+from nuntwist.watches.chunk_cache import ChunkCache, KeyQueue, encode_change, encode_to_cut
+from nuntwist.watches.notifications import Notifications
+
+WINDOW_BYTES: Final = 32 << 10
+"""A message takes no further changes of live queries beyond this many bytes. A longer initial
+result is not sent as one shared message."""
+SHORT_REST: Final = 1 << 10
+"""If the last changes have fewer bytes, they go into the last message, and are not cached."""
+
+
+@dataclass(slots=True)
+class StepWriter:
+    """Writes the messages of one step of a catch-up.
+
+    :ivar room: the bytes that the step may still handle: the encoded size of each chunk that it
+        builds, and the compressed size of each cached one.
+    """
+
+    _session: Session
+    _behind: CatchUpState
+    _notifications: Notifications
+    _chunks: ChunkCache
+    room: float
+    # The short rests of queues and the changes of live queries share a message.
+    _entries: list[bytes] = field(default_factory=list)
+    _windows: list[bytes] = field(default_factory=list)
+    _size: int = 0
+
+    def send_keys(self, queue: KeyQueue) -> int:
+        """Send chunks while there is room; return the place in ``queue.keys`` where they end."""
+        database = self._behind.database
+        scope = self._behind.scope
+        while queue.length and self.room > 0:
+            chunk = self._chunks.find(database, scope, queue)
+            if chunk is not None:
+                self.room -= len(chunk.message)
+            else:
+                changes = encode_to_cut(database, queue)
+                size = sum(map(len, changes))
+                if size < SHORT_REST and len(changes) == queue.length:
+                    self._entries += changes
+                    self._grow(size)
+                    return len(queue.keys)
+                self.room -= size
+                message = self._notifications.changes(scope, changes, (), has_position=False)
+                chunk = self._chunks.add(database, scope, queue, len(changes), message)
+            self._write(chunk.message)
+            queue = queue._replace(start=queue.start + len(chunk.keys))
+        return queue.start
+
+    def send_window(self, topic: LiveTopic, known: int) -> None:
+        """Send how a live query has changed after a sequence number. Its values were sent."""
+        behind = self._behind
+        if behind.has_sent and known != UNKNOWN:
+            # The client may hold the value of a row that has been removed since. A watch that
+            # begins before the position would take that value for current.
+            removals = [
+                encode_change(behind.database, key, has_expired=False)
+                for key in topic.window.removed_keys(known)
+                if not any(self._session in group for group in behind.watchers(key))
+                or behind.done is not None
+            ]
+            self._entries += removals
+            self._grow(sum(map(len, removals)))
+        if text := topic.window.difference(known).text:
+            self._windows.append(text)
+            self._grow(len(text))
+
+    def finish(self, is_last: bool) -> None:
+        """Send what is left over.
+
+        :param is_last: whether the session now has all changes.
+        """
+        has_rest = bool(self._entries or self._windows)
+        # For a new watch, the position is sent in the response to the ``watch`` request, not in the
+        # last message.
+        has_position = is_last and self._behind.done is None and (self._behind.has_sent or has_rest)
+        if has_rest or has_position:
+            self._flush(has_position)
+
+    def _grow(self, size: int) -> None:
+        self.room -= size
+        self._size += size
+        if self._size > WINDOW_BYTES and self.room > 0:
+            self._flush(has_position=False)
+
+    def _flush(self, has_position: bool) -> None:
+        scope = self._behind.scope
+        self._write(self._notifications.changes(scope, self._entries, self._windows, has_position))
+        self._entries = []
+        self._windows = []
+        self._size = 0
+
+    def _write(self, message: bytes) -> None:
+        self._behind.has_sent = True
+        self._notifications.write((self._session,), message)
