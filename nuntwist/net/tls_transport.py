@@ -9,6 +9,7 @@ rest then waits as a task of the account, and the socket is not read meanwhile.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 from OpenSSL import SSL
@@ -65,6 +66,8 @@ class TlsTransport(TLSMemoryBIOProtocol):
     """The time that the wrapped protocol spent on the current read. It is not charged to the client
     here, because that protocol charges it itself."""
     _unread_replies = 0
+    _records: list[bytes] | None = None
+    """The encrypted records of the current write; None outside a write."""
 
     def makeConnection(self, transport: Any) -> None:
         server: Any = self.factory.wrappedFactory
@@ -203,6 +206,28 @@ class TlsTransport(TLSMemoryBIOProtocol):
             self._shutdownTLS()
         if is_closed or failure is not None:
             self._tlsShutdownFinished(failure)
+
+    def _write(self, data: bytes) -> None:
+        """Pass all records to the transport in one call, instead of Twisted's one call per record.
+
+        A full send buffer is counted towards the memory limit when it pauses its producer, and
+        records that came after that moment would not count.
+        """
+        records: list[bytes] = []
+        self._records = records
+        try:
+            super()._write(data)
+        finally:
+            self._records = None
+        if records:
+            self.transport.write(b"".join(records))
+
+    def _flushSendBIO(self) -> None:
+        if self._records is None:
+            super()._flushSendBIO()
+        else:
+            with suppress(SSL.WantReadError):
+                self._records.append(self._tlsConnection.bio_read(2 * MAX_RECORD))
 
     def _send_replies(self) -> None:
         """Send the output that the TLS layer generates itself, such as alerts. Abort the connection

@@ -161,3 +161,15 @@ def test_refusals_of_renegotiation_do_not_pile_up(link: Link, is_read: bool) -> 
         transport.dataBuffer = b"" if is_read else transport.value()
     assert transport.aborted != is_read
     assert link.node.node.counters.failed_handshakes == (not is_read)
+
+
+def test_all_records_of_a_write_are_in_the_buffer_when_it_pauses_the_producer(
+    link: Link, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link.shake()
+    writes: list[bytes] = []
+    monkeypatch.setattr(link.transport, "write", writes.append)
+    link.protocol.write(b"x" * 100_000)
+    assert len(writes) == 1
+    link.writer.client.bio_write(writes[0])
+    assert b"".join(iter(link.responses, b"")) == b"x" * 100_000
