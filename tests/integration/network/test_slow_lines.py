@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from threading import Event
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -52,6 +52,29 @@ PATTERN = {"patterns": ["rows/*"]}
 QUERY_ROWS = 1000
 LIVE_QUERY = {"query": {"pattern": "rows/*", "order_by": "rank", "limit": QUERY_ROWS}}
 SLOW_RATE = 2_000_000
+
+
+class Crowd(NamedTuple):
+    """The pages that a burst reaches, and the memory of their node's machine.
+
+    :ivar rate: the speed of each line in bits a second.
+    :ivar stall: the seconds for which the lines carry nothing when the burst begins.
+    """
+
+    mebibytes: int
+    pages: int
+    watch: dict[str, Any]
+    rate: int = SLOW_RATE
+    stall: float = 0.0
+    has_tls: bool = False
+
+
+CROWDS = {
+    "fast": Crowd(256, 300, PATTERN, rate=10 * SLOW_RATE),
+    "slow": Crowd(512, 600, PATTERN),
+    "stalled": Crowd(512, 1000, LIVE_QUERY, stall=2.0),
+    "stalled-tls": Crowd(512, 1000, LIVE_QUERY, stall=2.0, has_tls=True),
+}
 
 
 @pytest.fixture
@@ -174,38 +197,41 @@ def write_rows(scene: Scene, count: int, together: int = 100) -> dict[str, Any]:
         f"rows/{number}": {"rank": rank, "text": random_text(750)}
         for rank, number in enumerate(numbers)
     }
-    writes = [{"key": key, "value": rows[key]} for key in sorted(rows)]
+    writes: list[Any] = [{"key": key, "value": rows[key]} for key in sorted(rows)]
     for start in range(0, count, together):
         scene.back_end.transaction(writes[start : start + together])
     return rows
 
 
+def peak_mebibytes(scene: Scene) -> int:
+    """Return the greatest resident memory that the node has had."""
+    status = Path(f"/proc/{scene.node.pid}/status").read_text()
+    return int(status.split("VmHWM:")[1].split()[0]) >> 10
+
+
 @pytest.mark.campaign
-@pytest.mark.parametrize(
-    ("mebibytes", "pages", "rate", "watch", "stall"),
-    [
-        pytest.param(256, 300, 10 * SLOW_RATE, PATTERN, 0, id="300 pages"),
-        pytest.param(512, 600, SLOW_RATE, PATTERN, 0, id="600 slow pages"),
-        pytest.param(512, 1000, SLOW_RATE, LIVE_QUERY, 2, id="1000 stalled live queries"),
-    ],
-)
-def test_a_burst_disconnects_nobody(
-    scene: Scene, audience: Audience, mebibytes: int, pages: int, rate: int, watch: Any, stall: int
-) -> None:
-    serve_on_machine(scene, mebibytes)
+@pytest.mark.parametrize("name", CROWDS)
+def test_a_burst_disconnects_nobody(scene: Scene, audience: Audience, name: str) -> None:
+    crowd = CROWDS[name]
+    serve_on_machine(scene, crowd.mebibytes)
     write_rows(scene, 2000)
-    audience.open(pages, watch)
-    audience.rate = rate
+    audience.open(crowd.pages, crowd.watch, crowd.has_tls)
+    audience.rate = crowd.rate
+    peak_before = peak_mebibytes(scene)
     began = time.monotonic()
     with ThreadPoolExecutor(1) as back_end:
         burst = back_end.submit(write_rows, scene, 2000)
-        time.sleep(stall)
+        time.sleep(crowd.stall)
         audience.read_until(burst.done, "the burst")
     rows = list(burst.result().items())
-    audience.read_until_shown(dict(rows[:QUERY_ROWS] if watch is LIVE_QUERY else rows))
-    closed = pages - len(audience.open_pages)
-    print(f"measured: {closed} of {pages} closed, current after {time.monotonic() - began:.1f} s")
+    audience.read_until_shown(dict(rows[:QUERY_ROWS] if crowd.watch is LIVE_QUERY else rows))
+    seconds = time.monotonic() - began
+    closed = crowd.pages - len(audience.open_pages)
+    growth = peak_mebibytes(scene) - peak_before
+    print(f"measured: {name}: {closed} closed, current after {seconds:.1f} s, {growth} MiB more")
     assert closed == 0
+    # That is a little more than the memory for watches and output, with all that they may borrow.
+    assert growth < crowd.mebibytes / 5
 
 
 @pytest.mark.campaign
