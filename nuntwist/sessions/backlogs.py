@@ -114,11 +114,30 @@ class Lag:
     :ivar keys: the changed keys that it watches by name, each with whether it has expired.
     :ivar backlogs: the backlogs in which it has a cursor, by the ``id`` of their watchers.
     :ivar windows: its progress with each live query that has changed, by name.
+    :ivar unfollowed: a prefix of all keys that it may have been sent in this lag, and whose removal
+        it would not be sent; None if there are none. These are the keys of subscriptions that have
+        ended, and the rows of live queries.
     """
 
     keys: dict[bytes, bool] = field(default_factory=dict)
     backlogs: dict[int, Backlog] = field(default_factory=dict)
     windows: dict[bytes, WindowProgress] = field(default_factory=dict)
+    unfollowed: bytes | None = None
+
+    def add_unfollowed(self, pattern: bytes) -> None:
+        """Shorten ``unfollowed`` so that it covers a key or a pattern."""
+        prefix = pattern.removesuffix(b"*")
+        shared = prefix if self.unfollowed is None else self.unfollowed
+        while not prefix.startswith(shared):
+            shared = shared[:-1]
+        self.unfollowed = shared
+
+    def overlaps_unfollowed(self, pattern: bytes) -> bool:
+        """Whether a key or a pattern may match a key that begins with ``unfollowed``."""
+        if self.unfollowed is None:
+            return False
+        prefix = pattern.removesuffix(b"*")
+        return prefix.startswith(self.unfollowed) or self.unfollowed.startswith(prefix)
 
 
 class Backlogs:
@@ -146,14 +165,17 @@ class Backlogs:
                 self.leave(session, backlog)
             del self._lags[session]
 
-    def discard(self, session: Any, name: bytes, watchers: Sessions) -> None:
+    def discard(self, session: Any, name: bytes, watchers: Sessions, is_window: bool) -> None:
         """Forget what a session lacks of a subscription that ends.
 
         :param watchers: the sessions that share this subscription.
         """
         if (lag := self._lags.get(session)) is None:
             return
-        lag.windows.pop(name, None)
+        if is_window:
+            lag.windows.pop(name, None)
+            return
+        lag.add_unfollowed(name)
         if name in lag.keys:
             self.remove_keys(session, [name])
         if (backlog := lag.backlogs.get(id(watchers))) is not None:

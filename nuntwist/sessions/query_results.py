@@ -116,10 +116,6 @@ class ResultWindow:
         """Return no rows, because the result is one value."""
         return ChangedRows(known, [], [], [])
 
-    def removed_keys(self, known: int) -> list[bytes]:
-        """Return no keys."""
-        return []
-
     def entries(self, keys: Iterable[bytes]) -> Iterator[LogEntry]:
         """Yield nothing, because subscribers may have no right to the keys that were read."""
         return iter(())

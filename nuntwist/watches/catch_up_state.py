@@ -12,7 +12,6 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.sessions.backlogs import Backlog, Lag
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import watchers_of
-from nuntwist.sessions.topics import Sessions
 from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.watches.chunk_cache import KeyQueue
 from nuntwist.watches.resume import STEP_KEYS, Keys
@@ -88,13 +87,10 @@ class CatchUpState:
         for backlog in self.lag.backlogs.values():
             yield queue_of(session, backlog)
 
-    def watchers(self, key: bytes) -> list[Sessions]:
-        """Return the watchers of a key, and of each matching pattern, that have this scope."""
-        return [watchers.get(self.scope, {}) for watchers in watchers_of(self.database, key)]
-
     def lacks(self, session: Session, key: bytes) -> bool:
         """Whether a change waits for the session, which watches the key by name or by a pattern."""
-        backlogs = filter(None, [self.lag.backlogs.get(id(group)) for group in self.watchers(key)])
+        groups = [watchers.get(self.scope) for watchers in watchers_of(self.database, key)]
+        backlogs = filter(None, [self.lag.backlogs.get(id(group)) for group in groups])
         return key in self.lag.keys or any(backlog.lacks(session, key) for backlog in backlogs)
 
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from nuntwist.database.queries.window import UNKNOWN
 from nuntwist.sessions.session import Session
-from nuntwist.sessions.topics import LiveTopic
 from nuntwist.watches.catch_up_state import CatchUpState
-from nuntwist.watches.chunk_cache import ChunkCache, KeyQueue, encode_change, encode_to_cut
+from nuntwist.watches.chunk_cache import ChunkCache, KeyQueue, encode_to_cut
 from nuntwist.watches.notifications import Notifications
 
 WINDOW_BYTES: Final = 32 << 10
@@ -59,21 +57,9 @@ class StepWriter:
             queue = queue._replace(start=queue.start + len(chunk.keys))
         return queue.start
 
-    def send_window(self, topic: LiveTopic, known: int) -> None:
-        """Send how a live query has changed after a sequence number. Its values were sent."""
-        behind = self._behind
-        if behind.has_sent and known != UNKNOWN:
-            # The client may hold the value of a row that has been removed since. A watch that
-            # begins before the position would take that value for current.
-            removals = [
-                encode_change(behind.database, key, has_expired=False)
-                for key in topic.window.removed_keys(known)
-                if not any(self._session in group for group in behind.watchers(key))
-                or behind.done is not None
-            ]
-            self._entries += removals
-            self._grow(sum(map(len, removals)))
-        if text := topic.window.difference(known).text:
+    def send_window(self, text: bytes) -> None:
+        """Send the changes of a live query, whose values were sent."""
+        if text:
             self._windows.append(text)
             self._grow(len(text))
 

@@ -320,11 +320,6 @@ class Window:
             )
         return self._changed_rows
 
-    def removed_keys(self, known: int) -> list[bytes]:
-        """Return the keys that have left the result after a sequence number, and do not exist."""
-        left = self._keys_of(list(_after(self._left, known)))
-        return [key for key in left if self._database.value(key) is None]
-
     def _stored_key(self, name: bytes) -> bytes:
         """Return the key of a row as the database's own object, which takes no further memory."""
         key = self._sorted_index.key_of(name)

@@ -346,13 +346,40 @@ def test_a_claim_that_never_fits_delays_later_ones_only_once() -> None:
 
 
 @pytest.mark.usefixtures("only_small_steps")
-def test_a_row_that_is_removed_before_the_position_does_not_reach_a_new_watch() -> None:
-    site = site_with(output_total=100_000)
-    (line,) = slow_crowd(site, QUERY, 1)
-    line.page.changes()
-    write(site, rows(2))
-    site.back_end.call("remove", key="rows/000")
-    send(line.page, "watch", patterns=["rows/00*"])
+@pytest.mark.parametrize("pattern", ["rooms/a/*", "rooms/a/000", "rooms/a/00*"])
+@pytest.mark.parametrize("event", ["unwatch", "revocation", "live query"])
+def test_a_row_that_is_removed_before_the_position_does_not_reach_a_new_watch(
+    event: str, pattern: str
+) -> None:
+    site = site_with(output_total=10_000)
+    member = "members/a/signed:user0"
+    site.set({member: True})
+    query = {"query": {"pattern": "rooms/a/*"}}
+    (line,) = slow_crowd(site, query if event == "live query" else {"patterns": ["rooms/a/*"]}, 1)
+    write(site, rows(1, "rooms/a/"))
+    assert "rooms/a/000" in [change["key"] for change in line.page.changes()]
+    if event == "unwatch":
+        send(line.page, "unwatch", patterns=["rooms/a/*"])
+    elif event == "revocation":
+        site.back_end.call("remove", key=member)
+    site.back_end.call("remove", key="rooms/a/000")
+    site.set({member: True})
+    send(line.page, "watch", patterns=[pattern])
     line.read_all()
-    changes = [change for change in line.page.changes() if change["key"] == "rows/000"]
-    assert [change.get("removed") for change in changes] == [None, True]
+    *earlier, response = line.page.messages()
+    assert response["result"]["reset"]
+    assert any("position" in message.get("params", ()) for message in earlier)
+
+
+@pytest.mark.usefixtures("only_small_steps")
+def test_a_watch_of_other_keys_needs_no_position_of_its_own_in_a_burst() -> None:
+    site = site_with(output_total=10_000)
+    site.set({"members/a/signed:user0": True})
+    (line,) = slow_crowd(site, QUERY, 1)
+    write(site, rows(1))
+    line.page.messages()
+    send(line.page, "watch", patterns=["rooms/a/*"])
+    line.read_all()
+    *earlier, response = line.page.messages()
+    assert "position" in response["result"]
+    assert not any("position" in message["params"] for message in earlier)

@@ -64,6 +64,8 @@ test("a right that returns within one batch brings back no key that was removed 
   await node.revoke("a/*");
   await node.grant();
   await node.respond({});
+  // The node ends the batch before it loads keys that the batch may have.
+  await node.change({});
   await node.load({ "a/1": 1 });
   assert.deepEqual(seen, [{}, {}, "forbidden", { "a/1": 1 }]);
 });
