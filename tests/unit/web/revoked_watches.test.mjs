@@ -86,3 +86,15 @@ test("a live query is revoked while it waits for other watches to resume", async
   assert.deepEqual(first, [{ "a/1": 1 }, {}, "forbidden"]);
   assert.deepEqual([second.at(-1), db.status], [{ "b/1": 2 }, "online"]);
 });
+
+test("a listener is not held back with a watch of the same key", async (t) => {
+  const { node, db } = await online(t);
+  db.watch("abandoned", () => {})();
+  db.watch("typing", () => {});
+  await settle();
+  const isRequested = () => node.requests.some(({ params }) => params.patterns?.[0] === "typing");
+  assert.equal(isRequested(), false);
+  db.listen("typing", () => {});
+  await settle();
+  assert.equal(isRequested(), true);
+});
