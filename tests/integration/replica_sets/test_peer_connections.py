@@ -623,7 +623,7 @@ def test_each_connection_attempt_reads_the_certificate_again(
     yield until(lambda: first.connections and second.connections, "a connection")
     files[1].write_bytes(b"rubbish")
     first.connections[2].drop("to be made again")
-    yield until(lambda: any("cannot be used" in reason for reason in reasons(logged)), "a line")
+    yield until(lambda: any("be PEM files" in reason for reason in reasons(logged)), "a line")
     authorities.own.issue(where)
     yield until(lambda: first.connections and second.connections, "a connection")
     yield close_all([first, second])

@@ -6,7 +6,6 @@ import os
 import shutil
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -93,11 +92,16 @@ def test_a_restore_begins_only_with_intact_backups_of_one_day(
     assert ("systemctl" in programs) == has_begun
 
 
-def test_a_refused_value_in_a_backup_of_the_settings_can_be_replaced(tmp_path: Path) -> None:
-    (tmp_path / "settings").write_text("A=1\nSECRET='k9${Zq}7w'\n")
-    archive = tmp_path / "settings.tar.gz"
-    with tarfile.open(archive, "w:gz") as packed:
-        packed.add(tmp_path / "settings", "etc/nuntwist/nuntwist.env")
+def test_a_refused_value_in_a_backup_of_the_settings_can_be_replaced(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def extract(*command: str) -> None:
+        file = Path(command[command.index("--directory") + 1], command[-1])
+        file.parent.mkdir(parents=True)
+        file.write_text("A=1\nSECRET='k9${Zq}7w'\n")
+
+    monkeypatch.setattr(restore, "_run", extract)
+    archive = Path("settings.tar.gz")
     with pytest.raises(CliError, match=r"tar\.gz, etc/nuntwist/nuntwist\.env, line 2: .* --set"):
         restore._archived_variables(archive, {})
     assert restore._archived_variables(archive, {"SECRET": "k97w"}) == {"A": "1", "SECRET": "k97w"}
