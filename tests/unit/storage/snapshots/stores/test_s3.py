@@ -679,3 +679,26 @@ def test_a_failed_deletion_shows_in_the_status_and_is_repeated_without_a_change(
 def test_the_deletion_of_a_missing_object_is_no_failure(place: Place, service: StrictS3) -> None:
     service.fault = refuse_deletions("NoSuchKey")
     place.objects.remove(["k"])
+
+
+@pytest.mark.parametrize(
+    ("url", "default_region", "expected"),
+    [
+        ("", None, "eu-west-1"),
+        ("", "eu-central-1", "eu-central-1"),
+        ("http://127.0.0.1:9", None, "us-east-1"),
+    ],
+)
+def test_aws_region_applies_to_amazon_unless_boto3_has_a_region(
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    url: str,
+    default_region: str | None,
+    expected: str,
+) -> None:
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "missing"))
+    monkeypatch.setenv("AWS_REGION", "eu-west-1")
+    monkeypatch.delenv("AWS_DEFAULT_REGION", raising=False)
+    if default_region:
+        monkeypatch.setenv("AWS_DEFAULT_REGION", default_region)
+    assert connect(url, "key", "secret").meta.region_name == expected
