@@ -30,7 +30,7 @@ The rest:
 
 - ``values.js`` checks and copies arguments, and ``errors.js`` has the errors.
 - ``events.js`` calls the application's listeners.
-- ``host.js`` checks the runtime, and ``module_url.js`` tells where the client was loaded from.
+- ``host.js`` checks the runtime.
 - ``typed.ts`` has the types for a schema. ``npm run types`` writes the client's ``types/``.
 - ``accounts.js`` is a separate module that connects with the tokens of the accounts server.
 - ``bindings/`` has the hooks for React, the collection for TanStack DB and the provider for Yjs.

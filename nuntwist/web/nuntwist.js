@@ -7,7 +7,6 @@
 import { failure, invalid, NuntwistError } from "./errors.js";
 import { Events } from "./events.js";
 import { checkHost } from "./host.js";
-import { moduleUrl } from "./module_url.js";
 import { hasStorage } from "./outbox.js";
 import { Pages } from "./pages.js";
 import { concernOf } from "./requests.js";
@@ -127,20 +126,26 @@ export { NuntwistError, REMOVE };
 /** What the function of an `update` may return.
  * @template T @typedef {T | typeof REMOVE | undefined | void} Updated */
 
+/** The URL of this file, which a node inserts when it serves the file. The source cannot ask for it,
+ * because Jest and React Native cannot compile that syntax.
+ * @type {string | undefined} */
+const SERVED_URL = undefined;
+
 /** The WebSocket addresses of the nodes. @param {Settings} settings */
 const addressesOf = ({ url }) => {
   // Without `url`, connect to the node that served this file. If the file is part of a bundle,
   // connect to the root of the website.
-  const isServed = /^(?!.*node_modules).*\/nuntwist\.js$/.test(moduleUrl ?? "");
+  const isServed = /^http.*\/nuntwist\.js$/.test(`${SERVED_URL}`);
+  const base = isServed ? SERVED_URL : globalThis.location?.href;
   const nodes = [url ?? (isServed ? "." : "/")].flat();
   if (!nodes.length || nodes.some((node) => typeof node !== "string")) {
     throw invalid("url", "must be one or more strings");
   }
   return nodes.map((node) => {
-    if (!moduleUrl && !node.includes("://")) throw invalid("url", "must be an absolute address");
+    if (!base && !node.includes("://")) throw invalid("url", "must be an absolute address");
     // Append the path as a string, because the `URL` class of older React Native versions would add
     // a trailing slash to it.
-    const root = new URL(node.replace(/\/?$/, "/"), moduleUrl);
+    const root = new URL(node.replace(/\/?$/, "/"), base);
     return `${root.href.replace(/^http/, "ws")}v1/ws`;
   });
 };

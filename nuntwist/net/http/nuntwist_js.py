@@ -69,6 +69,7 @@ def module_response(path: bytes) -> tuple[bytes, Headers]:
         # Import the cache module under a prefixed name, so that an application can serve its own
         # ``/cache.js`` from the public directory.
         text = _minified(joined("{}.js")).replace(b'"./cache.js"', b'"./nuntwist-cache.js"')
+        text = text.replace(b"SERVED_URL=undefined", b"SERVED_URL=import.meta.url")
     elif path == b"/nuntwist-cache.js":
         text = _minified(joined("{}.js", "cache"))
     elif path == b"/nuntwist-accounts.js":

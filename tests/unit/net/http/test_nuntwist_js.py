@@ -6,6 +6,8 @@ import gzip
 import re
 import subprocess
 from collections import Counter
+from importlib.resources import files
+from pathlib import Path
 
 import pytest
 
@@ -66,3 +68,11 @@ def test_the_javascript_client_is_at_most_41_kib_with_gzip() -> None:
 
 def test_private_names_are_served_unchanged_so_that_stack_traces_are_readable() -> None:
     assert b"this.#transmit(" in module_response(b"/nuntwist.js")[0]
+
+
+def test_only_the_served_client_asks_for_its_own_url() -> None:
+    """Jest and React Native cannot compile a package that contains `import.meta`."""
+    package = Path(str(files("nuntwist.web")))
+    sources = [*package.glob("*.js"), *package.glob("bindings/*.js")]
+    assert [path.name for path in sources if "import.meta" in path.read_text()] == []
+    assert module_response(b"/nuntwist.js")[0].count(b"import.meta.url") == 1
