@@ -55,6 +55,8 @@ FIRST_GAP = 0.25
 GAP_GROWTH = 1.5
 MIN_CHECKS = 5
 CHECK_TIMEOUT = 5.0
+PROMPT = 0.75
+MAX_SLOW_RESPONSES = 3
 CONFIRM = 8.0
 CONFIRM_CHECKS = 3
 
@@ -66,6 +68,7 @@ _UPGRADE = (
     *BROWSER_HEADERS,
 )
 _REFUSED = "close code 4013"
+_RETURNED = "the network seems to be back"
 _MASK = bytes(4)
 _CLOSE = 0x88
 _PING = 0x89
@@ -162,6 +165,11 @@ class HttpAgent:
         return None
 
 
+def _first(error: BaseException) -> BaseException:
+    """Return the first exception in a tree of groups."""
+    return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+
+
 async def _body(head: str, reader: asyncio.StreamReader) -> bytes:
     return await reader.readexactly(int(_header(head, "content-length") or 0))
 
@@ -204,6 +212,8 @@ class SignedInPage:
         self._is_opening = False
         self._watchdog: asyncio.Task[None] | None = None
         self._looking: asyncio.Task[None] | None = None
+        self._network_checks: asyncio.Task[None] | None = None
+        self._is_node_busy = False
         self._pause_interval = 0.0
         self._tasks: asyncio.TaskGroup
         self._writer: asyncio.StreamWriter
@@ -219,7 +229,7 @@ class SignedInPage:
                 async with asyncio.TaskGroup() as self._tasks:
                     await self._connect()
             except* OSError as errors:
-                reason = str(errors.exceptions[0]) or "timeout"
+                reason = str(_first(errors)) or "timeout"
                 counter = crowd.drops if self in crowd.online else crowd.failures
                 counter[reason] += 1
             self.drops += self in crowd.online
@@ -232,13 +242,19 @@ class SignedInPage:
             if reason == _REFUSED:
                 self._quiet_until = monotonic() + 2 * QUIET
                 self._failures += 1
+            self._is_node_busy = reason in (_REFUSED, "full", "busy")
             self._is_opening = False
             self._looking = None
             self._responses.clear()
+            if reason == _RETURNED:
+                self._failures = 0
+                continue
             await asyncio.sleep(random() * min(limit, FIRST_RETRY * 2**self._failures))
             self._failures += 1
 
     async def _connect(self) -> None:
+        if not self._is_node_busy:
+            self._network_checks = self._tasks.create_task(self._watch_network())
         if self._is_unreachable and monotonic() < self._probing_until:
             await self._probe()
             if self._is_unreachable:
@@ -250,6 +266,7 @@ class SignedInPage:
         handshake = self._agent.open("GET", "/v1/ws", *_UPGRADE)
         async with asyncio.timeout(SILENCE) as silence, handshake as (_, reader, self._writer):
             self._is_opening = False
+            self._end_network_checks()
             self._tasks.create_task(self._start_session())
             while True:
                 grace = RESPONSE if self in self._crowd.online else 0
@@ -290,7 +307,11 @@ class SignedInPage:
         reason = await asyncio.shield(fetching)
         if not reason:
             return
-        if reason in ("busy", "timeout"):
+        if reason == "busy":
+            self._end_network_checks()
+            await asyncio.sleep(uniform(0.5, 1.5) * self._retry_after)
+            raise ConnectionError("busy")
+        if reason == "timeout":
             await asyncio.sleep(uniform(0.5, 1.5) * self._retry_after)
         elif reason == "status 429":
             raise ConnectionError("full")
@@ -406,6 +427,38 @@ class SignedInPage:
         self._restart_watchdog()
 
     # -- health checks -----------------------------------------------------------------------
+
+    async def _watch_network(self) -> None:
+        """Begin the attempt anew if a prompt response to a check follows a silence."""
+        ticks = 0
+        slow_responses = 0
+
+        async def check() -> None:
+            nonlocal slow_responses
+            while slow_responses < MAX_SLOW_RESPONSES:
+                began = monotonic()
+                has_response = await self._agent.check("/healthz", has_cookies=True) is not None
+                if ticks == 1:
+                    break
+                if not has_response:
+                    return
+                if monotonic() - began < PROMPT:
+                    if self._fetching:
+                        self._fetching.cancel()
+                        self._fetching = None
+                    raise ConnectionError(_RETURNED)
+                slow_responses += 1
+            self._end_network_checks()
+
+        async with asyncio.TaskGroup() as checks:
+            while True:
+                await asyncio.sleep(SLOW_OPEN)
+                ticks += 1
+                checks.create_task(check())
+
+    def _end_network_checks(self) -> None:
+        if self._network_checks:
+            self._network_checks.cancel()
 
     async def _look_for_ready_node(self) -> None:
         """Leave a node that has lost PostgreSQL, once another has been ready for a while."""

@@ -29,6 +29,7 @@ MAX_UNVERIFIED = 4
 _SEPARATOR = "|"
 _SIGNED_ID = re.compile(r"[A-Za-z0-9_:-]{1,200}")
 _SIGNED_OUT = "nuntwist.signed_out"
+_USER_CHANGED = "nuntwist.user_changed"
 
 
 def new_id() -> str:
@@ -100,12 +101,31 @@ def _note_sign_out(request: HttpRequest, **_: object) -> None:
     request.META[_SIGNED_OUT] = True
 
 
+@receiver([user_logged_in, user_logged_out])
+def _note_user_change(request: HttpRequest, **_: object) -> None:
+    request.META[_USER_CHANGED] = True
+
+
+def _mark_user_change(response: HttpResponse) -> None:
+    """Replace the cookie from which a page learns, without the network, that its remembered user
+    may be out of date. Scripts can read it, so its value is random and means nothing."""
+    response.set_cookie(
+        settings.CHANGE_COOKIE_NAME,
+        secrets.token_hex(8),
+        max_age=settings.SESSION_COOKIE_AGE,
+        secure=settings.SESSION_COOKIE_SECURE,
+        samesite="Lax",
+    )
+
+
 def cookie_middleware(view: View) -> View:
-    """After a sign-out, clear the browser's storage and the guest cookies. At any other time,
-    prevent Django from deleting the session cookie."""
+    """Mark each sign-in and sign-out in a cookie. After a sign-out, clear the browser's storage and
+    the guest cookies. At any other time, prevent Django from deleting the session cookie."""
 
     def respond(request: HttpRequest) -> HttpResponse:
         response = view(request)
+        if _USER_CHANGED in request.META:
+            _mark_user_change(response)
         session = response.cookies.get(settings.SESSION_COOKIE_NAME)
         if _SIGNED_OUT in request.META:
             # The application's scripts do not run on the sign-out pages, so a header must clear

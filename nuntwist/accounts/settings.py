@@ -122,6 +122,7 @@ CSRF_COOKIE_SECURE = SESSION_COOKIE_SECURE
 _prefix = "__Host-" if SESSION_COOKIE_SECURE else ""
 SESSION_COOKIE_NAME = f"{_prefix}session"
 GUEST_COOKIE_NAME = f"{_prefix}guest"
+CHANGE_COOKIE_NAME = f"{_prefix}account-change"
 UNVERIFIED_COOKIE_NAME = f"{_prefix}unverified-guests"
 
 AUTHENTICATION_BACKENDS = ["allauth.account.auth_backends.AuthenticationBackend"]

@@ -8,7 +8,7 @@ The connection:
 
 - ``connection.js`` logs in, and dispatches the messages, which ``wire.ts`` declares.
 - ``connector.js`` chooses the URL of each attempt to connect, and the back-off after a failure.
-- ``health.js`` detects a lost node, and ``node_clock.js`` estimates the node's time.
+- ``health.js`` detects a lost node or network, and ``node_clock.js`` estimates the node's time.
 - ``tokens.js`` calls the application's ``getToken``, and ``users.js`` remembers the last user.
 
 Writes:

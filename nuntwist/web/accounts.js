@@ -5,6 +5,7 @@
 import { connect, NuntwistError } from "./nuntwist.js";
 
 /** @import { Database, Problem, Settings, TypedDatabase } from "./nuntwist.js" */
+/** @import { AccountsHooks } from "./tokens.js" */
 /**
  * Who uses this browser.
  * @typedef {object} AccountState
@@ -15,6 +16,9 @@ import { connect, NuntwistError } from "./nuntwist.js";
  * @property {string | null} name The user's name at GitHub or Google, if there is one.
  * @property {string | null} picture The URL of the user's picture there.
  */
+/** The user of the last token, and the `changeMark` from before its request. `marksChanges` is
+ * missing if the server does not set that cookie, whose value then proves nothing.
+ * @typedef {{user: string, mark: string, marksChanges?: true}} Confirmation */
 
 /** @type {AccountState} */
 const LOADING = { status: "loading", email: null, name: null, picture: null };
@@ -48,6 +52,27 @@ const NAME_ITEM = "account name";
 const PICTURE_ITEM = "account picture";
 /** The `localStorage` key that stores the id of a former guest who has no stored writes left. */
 const FLUSHED_ITEM = "account flushed guest";
+/** The `localStorage` key that stores the last `Confirmation`. */
+const CONFIRMATION_ITEM = "account confirmation";
+/** The reason with which a request for a token is aborted in order to be sent again. */
+const RESEND = "resend";
+
+/** Return the value of the cookie that the accounts server replaces at each sign-in and sign-out. */
+const changeMark = () =>
+  /(?:^|\s)(?:__Host-)?account-change=(\w+)/.exec(globalThis.document?.cookie)?.[1] ?? "";
+
+/** @type {AccountsHooks["isCurrent"]} */
+const isCurrent = (user) => {
+  /** @type {Partial<Confirmation>} */
+  const last = JSON.parse(localStorage.getItem(CONFIRMATION_ITEM) ?? "{}");
+  if ((last.mark ?? "") !== changeMark() || (last.user ?? user) !== user) return false;
+  return last.marksChanges;
+};
+
+/** A former account stays assumed, because `signOut` must find its stored writes to delete them.
+ * @type {AccountsHooks["isFormerGuest"]} */
+const isFormerGuest = (user) =>
+  isCurrent(user) === false && user !== localStorage.getItem(ACCOUNT_ITEM);
 
 /** Make the connection wait before its next attempt, if `getToken` fails with this error.
  * @param {Error} error @param {Problem} problem @param {number} meanMs */
@@ -55,15 +80,21 @@ const withBackOff = (error, problem, meanMs) =>
   Object.assign(error, { backOff: { problem, ms: meanMs * (0.5 + Math.random()) } });
 
 /** Send a request to the accounts server, and return its response as JSON.
- * @param {string} path @param {Record<string, string>} [fields] @returns {Promise<any>} */
-const post = async (path, fields = {}) => {
-  const response = await fetch(path, {
-    method: "POST",
-    body: new URLSearchParams(fields),
-    signal: AbortSignal.timeout(TIMEOUT_MS),
-  });
+ * @param {string} path @param {Record<string, string>} fields
+ * @param {AbortController} [request] @returns {Promise<any>} */
+const post = async (path, fields, request = new AbortController()) => {
+  const { signal } = request;
+  const timeout = new DOMException("The accounts server does not respond.", "TimeoutError");
+  const timer = setTimeout(() => request.abort(timeout), TIMEOUT_MS);
+  let response;
+  let body;
+  try {
+    response = await fetch(path, { method: "POST", body: new URLSearchParams(fields), signal });
+    body = await response.json().catch(() => signal.throwIfAborted());
+  } finally {
+    clearTimeout(timer);
+  }
   const { ok, status } = response;
-  const body = await response.json().catch(() => undefined);
   if (ok && body) return body;
   if (body?.retry_after_ms) throw withBackOff(new Error(body.error), "busy", body.retry_after_ms);
   if (status === 429) {
@@ -107,6 +138,14 @@ const closedDatabase = (settings) => {
   return db;
 };
 
+/** Report that the application was loaded in place of a page of the accounts server. */
+const reportWrongPage = () =>
+  console.error(
+    `nuntwist: ${location.pathname} is a page of the accounts server, but the application was ` +
+      "loaded in its place, so nobody can sign in or out. Let your service worker and your web " +
+      "server pass /accounts/* on. With vite-plugin-pwa, set workbox.navigateFallbackDenylist.",
+  );
+
 /** Connects to a database as the guest or the account of this browser. A page needs only one.
  * During server-side rendering, `db` is closed and `state` is `loading`.
  * @template [Schema=unknown] the type that `nun-db types` writes, to check keys and values */
@@ -133,12 +172,16 @@ export class Accounts {
   #timeouts = 0;
   /** The request for a token that is in flight. @type {Promise<void> | undefined} */
   #renewal;
+  /** Aborts that request. @type {AbortController | undefined} */
+  #request;
   #settings;
   /** The user of the last visit, whom the database assumes until its first login. */
   #initialUser;
   #hasBegunFlush = false;
   /** @type {BroadcastChannel | undefined} */
   #otherTabs;
+  /** Tells the other tabs that the network has returned. @type {BroadcastChannel | undefined} */
+  #resends;
 
   /** Start connecting. It throws `invalid` as `connect` does, and for a credential in the settings.
    * @param {Omit<Settings, "token" | "getToken" | "user">} settings those of `connect` */
@@ -149,9 +192,11 @@ export class Accounts {
       throw new NuntwistError({ message, data: { kind: "invalid" } });
     }
     const isServer = !globalThis.window && !globalThis.location;
+    if (globalThis.location?.pathname?.startsWith("/accounts/")) reportWrongPage();
     const open = isServer ? closedDatabase : connect;
-    // The connection does not probe the node while such a function is slow.
-    const getToken = Object.assign(this.getToken, { mayQueue: true });
+    /** @type {AccountsHooks} */
+    const hooks = { isCurrent, isFormerGuest, resend: () => this.#resend() };
+    const getToken = Object.assign(this.getToken, { nuntwistHooks: hooks });
     this.#db = open({ ...settings, getToken });
     this.db = /** @type {any} */ (this.#db);
     this.#settings = settings;
@@ -172,6 +217,8 @@ export class Accounts {
       if (grant.guest) storeItem(FLUSHED_ITEM, null);
       location.reload();
     };
+    this.#resends = new BroadcastChannel("accounts resend");
+    this.#resends.onmessage = () => this.#request?.abort(RESEND);
     // Reload a page that the browser restores from its back/forward cache, because the user may
     // have signed out meanwhile.
     addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
@@ -256,13 +303,24 @@ export class Accounts {
     });
   }
 
-  /** Ask for a token. With a valid one as proof, the request passes the newcomers at a busy node. */
+  /** Repeat a request for a token that may hang. It may be that of a hidden tab, which does not
+   * watch the network, and for whose lock this tab waits. */
+  #resend() {
+    this.#request?.abort(RESEND);
+    this.#resends?.postMessage(RESEND);
+  }
+
+  /** Ask for a token. With a valid one as proof, the request passes the newcomers at a busy node.
+   * @returns {Promise<any>} */
   async #requestToken() {
     const token = this.#grant?.token.slice(0, MAX_PROOF_LENGTH) ?? "";
     const hasProof = Date.now() < this.#expires;
+    const request = new AbortController();
+    this.#request = request;
     try {
-      return await post("/accounts/token", hasProof ? { token } : {});
+      return await post("/accounts/token", hasProof ? { token } : {}, request);
     } catch (/** @type {any} */ error) {
+      if (request.signal.reason === RESEND) return this.#requestToken();
       // Some browsers report a timeout as an abort.
       if (!["TimeoutError", "AbortError"].includes(error.name)) throw error;
       this.#timeouts++;
@@ -273,11 +331,15 @@ export class Accounts {
 
   async #renew() {
     const asked = Date.now();
+    const mark = changeMark();
     const grant = await this.#requestToken();
     this.#timeouts = 0;
     this.#grant = grant;
     this.#issued = asked;
     this.#expires = asked + grant.expires_in * 1000;
+    /** @type {Confirmation} */
+    const confirmation = { user: grant.user, mark, marksChanges: grant.marks_changes };
+    storeItem(CONFIRMATION_ITEM, JSON.stringify(confirmation));
     const account = localStorage.getItem(ACCOUNT_ITEM);
     const [signer = ""] = grant.token.split(".");
     // A server with another key has lost its data, and cannot know whether the session has ended.
@@ -309,7 +371,7 @@ export class Accounts {
   #onReady() {
     const grant = this.#grant;
     if (!grant) {
-      // The page is offline, and the database has assumed the user of the last visit.
+      // The page is offline or its network is slow, so it has assumed the user of the last visit.
       this.#setState({ ...this.#state, status: this.email ? "signed-in" : "guest" });
       return;
     }

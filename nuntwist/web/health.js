@@ -4,8 +4,8 @@
 // The Python client has the same logic, in nuntwist/client/health.py, without the quiet periods
 // that only a crowd of pages needs. In place of `IdleWatchdog`, its connection counts ticks.
 
-/** After this time without a message from the node, the client sends a liveness probe. Since
- * version 2.1, a healthy node prevents that with an empty `changes` message every 25 s. */
+/** After this time without a message from the node, the client sends a liveness probe. A healthy
+ * node prevents that with an empty `changes` message every 25 s. */
 export const SILENCE_MS = 35_000;
 /** The timeout of a liveness probe. */
 const PROBE_MS = 10_000;
@@ -22,8 +22,13 @@ const MOVE_TICKS = 4;
 const COOLDOWN_TICKS = 3;
 /** If a WebSocket has not opened after this time, health checks begin. */
 export const SLOW_OPEN_MS = 3_000;
-/** Behind a load balancer, they begin after twice the time that the last WebSocket took to open,
- * but not before this time. */
+/** A check that takes less than this shows that the network is fast. The four round trips of a new
+ * connection then fit into SLOW_OPEN_MS, so a steadily slow network never seems to return. */
+const PROMPT_MS = 750;
+/** After this many slow responses, the network or the node counts as slow and not as silent. */
+const MAX_SLOW_RESPONSES = 3;
+/** Behind a load balancer, health checks begin after twice the time that the last WebSocket took to
+ * open, but not before this time. */
 const MIN_OPEN_MS = 1_000;
 /** That time grows only slowly with each move, because several attempts in a row may be routed to
  * the same lost node. */
@@ -76,6 +81,37 @@ export const fetchHead = async (address, path, timeout, signal, credentials = "o
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
   }
+};
+
+/** Find out when a silent network returns, while attempts to connect hang. The checks end if the
+ * first one ends before the second begins: then the node is only busy, or the network reports its
+ * failures, which the back-off handles. Returns a controller that is aborted when the checks end.
+ * @param {string} address of the node's WebSocket
+ * @param {() => void} onReturn Called if a prompt response follows a silence. */
+export const watchSilence = (address, onReturn) => {
+  const checks = new AbortController();
+  const { signal } = checks;
+  let ticks = 0;
+  let slowResponses = 0;
+  const check = async () => {
+    const began = performance.now();
+    // With cookies, the check takes the same connections as the request for a token.
+    const { status } = await fetchHead(address, "healthz", CHECK_MS, signal, "same-origin");
+    if (ticks === 1) checks.abort();
+    if (signal.aborted || status >= 500) return;
+    const isPrompt = performance.now() - began < PROMPT_MS;
+    // The response may have been slow only because it was sent in the silence, or had to connect.
+    if (!isPrompt && ++slowResponses < MAX_SLOW_RESPONSES) return void check();
+    checks.abort();
+    if (isPrompt) onReturn();
+  };
+  const timer = setInterval(() => {
+    // The time in which a page is hidden counts as silence.
+    ticks++;
+    if (document.visibilityState === "visible") check();
+  }, SLOW_OPEN_MS);
+  signal.onabort = () => clearInterval(timer);
+  return checks;
 };
 
 /** Finds out that a silent WebSocket is dead, also if no request waits for a response. */

@@ -12,6 +12,7 @@ import { Pages } from "./pages.js";
 import { concernOf } from "./requests.js";
 import { Session } from "./session.js";
 import { checkThrottled } from "./throttle.js";
+import { hooksOf } from "./tokens.js";
 import { Uploads } from "./uploads.js";
 import { Users } from "./users.js";
 import { checked, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
@@ -126,6 +127,9 @@ export { NuntwistError, REMOVE };
 /** What the function of an `update` may return.
  * @template T @typedef {T | typeof REMOVE | undefined | void} Updated */
 
+/** After this time without a login, `ready` is fulfilled if the remembered user is certain. */
+const ASSUME_MS = 2_000;
+
 /** The URL of this file, which a node inserts when it serves the file. The source cannot ask for it,
  * because Jest and React Native cannot compile that syntax.
  * @type {string | undefined} */
@@ -171,9 +175,9 @@ export class Database {
   /** Called when `user` or `roles` has changed.
    * @type {(user: string | null | undefined) => void} */
   onuser = () => {};
-  /** Fulfilled when the login succeeds. If `user` is remembered from an earlier visit, it is also
-   * fulfilled when the node cannot be reached. It is rejected if the token is wrong or the database
-   * is closed before that. A change of user replaces this promise.
+  /** Fulfilled when `user` is known: at the login, or sooner if the user is remembered from an
+   * earlier visit and the node is slow or cannot be reached. It is rejected if the token is wrong
+   * or the database is closed before that. A change of user replaces this promise.
    * @type {Promise<void>} */
   ready = Promise.resolve();
   /** @type {Status} */
@@ -504,7 +508,7 @@ export class Database {
     const { value } = copyOf({ value: options?.value ?? {} });
     if (!isObject(value)) throw invalid("value", "must be an object");
     const whenOnline = async () => {
-      if (this.status === "connecting") await this.ready;
+      if (this.status === "connecting") await this.#whenTried();
       if (this.status === "offline") throw failure("unavailable", "an upload needs a connection");
       return this.#session;
     };
@@ -520,12 +524,12 @@ export class Database {
   }
 
   /** Request an HTTP route of the application, which gets the user as `request.user`. It waits
-   * for `ready`, and fails as `unavailable` while the client is offline.
+   * while the client is connecting, and fails as `unavailable` while the client is offline.
    * @param {string} path such as `/invoices/7` @param {RequestInit} [options] as for `fetch`
    * @returns {Promise<Response>} */
   async fetch(path, options) {
     if (path?.[0] !== "/") throw invalid("path", "must begin with /");
-    await this.ready;
+    await this.#whenTried();
     return this.#session.connection.fetch(path, options);
   }
 
@@ -737,6 +741,15 @@ export class Database {
     });
   }
 
+  /** Wait for `ready`, and for the outcome of the first attempt to connect, which may come later. */
+  async #whenTried() {
+    await this.ready;
+    if (this.status !== "connecting" || this.#session.connection.login) return;
+    await new Promise((resolve) => {
+      const stop = this.#events.add("status", () => resolve(stop()));
+    });
+  }
+
   /** Create a session, and start connecting with the current settings.
    * @param {import("./users.js").Login} [assumed] the user to assume until the login completes */
   #newSession(assumed) {
@@ -753,8 +766,21 @@ export class Database {
     // Code that awaits the `ready` of the previous session now awaits this one.
     this.#settleReady?.(this.ready);
     this.#settleReady = settle;
+    const settings = this.#settings;
+    let hasWaited = false;
+    const settleIfAssumed = (status = this.status) => {
+      const { user } = session.connection;
+      // Only `Accounts` can tell which user its `getToken` has now.
+      const isCurrent = !settings.getToken || hooksOf(settings)?.isCurrent(user);
+      const isDue = status === "offline" ? isCurrent !== false : hasWaited && isCurrent;
+      if (isDue && user !== undefined) settle();
+    };
+    const timer = setTimeout(() => {
+      hasWaited = true;
+      settleIfAssumed();
+    }, ASSUME_MS);
     const shared = {
-      settings: this.#settings,
+      settings,
       users: this.#users,
       watches: this.#watches,
       concerns: this.#concerns,
@@ -769,6 +795,7 @@ export class Database {
       onOtherUser: () => this.#changeUser(false),
       onTaken: () => this.#changeUser(true, "another page has taken over"),
       onEnd: (error, isRefused) => {
+        clearTimeout(timer);
         // If the session ended only because the user changed, do not end the watches or reject
         // `ready`: they continue in the next session.
         const isFinal = isRefused || error.kind === "closed";
@@ -777,7 +804,7 @@ export class Database {
         this.#watches.end(error, isRefused);
       },
       onStatus: (status, problem) => {
-        if (this.user !== undefined && status === "offline") settle();
+        if (status === "offline") settleIfAssumed(status);
         this.#setStatus(status, problem);
       },
       onCall: (call) => this.#uploads.onCall(call),
@@ -791,13 +818,13 @@ export class Database {
     });
     this.id = session.connection.id;
     this.#users.loading?.then(() => {
-      const login = this.#users.lastLogin(shared.settings);
+      const login = this.#users.lastLogin(settings);
       if (!login) return;
       // Set the user even if the session has ended, because `signOut` needs the user to find and
       // delete the stored writes.
       session.assume(login);
       if (session.connection.ended) return;
-      if (this.status === "offline") settle();
+      settleIfAssumed();
       this.#setUser(login.user, login.roles);
     });
     return session;

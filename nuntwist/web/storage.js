@@ -108,7 +108,7 @@ export const withRetry = (step) =>
   step().catch((error) => (error === STALLED ? Promise.reject(error) : step()));
 
 /** The result of a function, or undefined if it throws. @template T @param {() => T} action */
-const attempt = (action) => {
+export const attempt = (action) => {
   try {
     return action();
   } catch {

@@ -1,6 +1,13 @@
 // Calls the application's `getToken`: before a connection, and to renew a signed token.
 
 /** @import { Settings, Token } from "./nuntwist.js" */
+/** What `Accounts` attaches to its `getToken`, as the property `nuntwistHooks`.
+ * @typedef {object} AccountsHooks
+ * @property {(user: unknown) => boolean | undefined} isCurrent Whether the remembered user is still
+ *   the user of the browser; undefined if that is unknown.
+ * @property {(user: unknown) => boolean} isFormerGuest Whether the remembered user is a guest who
+ *   has signed in since.
+ * @property {() => void} resend Repeats the request for a token, if there is one. */
 
 /** The timeout of `getToken`. */
 const TOKEN_MS = 35_000;
@@ -10,6 +17,9 @@ const KEEP_TOKEN_MS = 10_000;
  * a quarter of the remaining time, but not below MIN_RENEWAL_MS. */
 const FIRST_RENEWAL_MS = 4_000;
 const MIN_RENEWAL_MS = 2_000;
+
+/** @param {Settings} settings @returns {AccountsHooks | undefined} */
+export const hooksOf = ({ getToken }) => /** @type {any} */ (getToken)?.nuntwistHooks;
 
 /** Provides the tokens of one session. */
 export class TokenSource {
@@ -30,10 +40,10 @@ export class TokenSource {
 
   /** @param {Settings} settings @param {AbortSignal} signal aborted when the session ends
    * @param {(ms: number) => void} onFetched is told how long a token of `Accounts` has taken */
-  constructor({ token, getToken }, signal, onFetched) {
-    this.given = token;
-    this.mayQueue = "mayQueue" in Object(getToken);
-    this.#getToken = getToken;
+  constructor(settings, signal, onFetched) {
+    this.given = settings.token;
+    this.mayQueue = !!hooksOf(settings);
+    this.#getToken = settings.getToken;
     this.#signal = signal;
     this.#onFetched = onFetched;
   }

@@ -11,6 +11,8 @@
 // and because a crash can lose its last changes while the outbox keeps the writes of that user.
 
 import { indexedItems, suppliedItems } from "./host.js";
+import { attempt } from "./storage.js";
+import { hooksOf } from "./tokens.js";
 import { matches, publicName, rounded } from "./values.js";
 
 /** @import { Change } from "./host.js" */
@@ -34,16 +36,6 @@ export const kindOf = ({ getToken, token, user, database }) => {
   // of the previous hash and the next 23 of the text.
   const text = encodeURI(JSON.stringify([database, user, token]));
   return (text.match(/.{1,23}/g) ?? []).reduce((hash, part) => publicName(hash + part), "");
-};
-
-/** Use `localStorage`, unless there is none, as in Node.js, or the browser forbids it.
- * @template T @param {(storage: Storage) => T} action */
-const locally = (action) => {
-  try {
-    return action(localStorage);
-  } catch {
-    // The callers work without the storage.
-  }
 };
 
 /** Parse a stored array. A missing or damaged item is empty.
@@ -169,11 +161,12 @@ export class Users {
     this.#erase("user");
   }
 
-  /** The last login with the same kind of credential.
+  /** The last login with the same kind of credential, unless its user is known to be gone.
    * @param {Settings} settings @returns {Login | undefined} */
   lastLogin(settings) {
     if (this.#settings.outbox === false || this.loading) return;
-    return new Map(parseList(this.#read("logins"))).get(kindOf(settings));
+    const login = new Map(parseList(this.#read("logins"))).get(kindOf(settings));
+    if (login && !hooksOf(settings)?.isFormerGuest(login.user)) return login;
   }
 
   /** @param {Settings} settings @param {Login} login */
@@ -285,10 +278,11 @@ export class Users {
     this.#update(item, () => "", !!this.#store);
   }
 
-  /** Run an action on `localStorage`, unless the application has supplied its own `storage`.
+  /** Run an action on `localStorage`, unless the application has supplied its own `storage`, or
+   * there is none, as in Node.js, or the browser forbids it.
    * @template T @param {(storage: Storage) => T} action */
   #locally(action) {
-    return this.#settings.storage ? undefined : locally(action);
+    return this.#settings.storage ? undefined : attempt(() => action(localStorage));
   }
 
   /** @param {Item} item */

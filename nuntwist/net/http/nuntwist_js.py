@@ -26,13 +26,18 @@ MODULES: Final = {
 _IMPORT: Final = re.compile(rb'^import (?:type )?\{[^}]*\} from "\./(\w+)\.js";\n', re.MULTILINE)
 _EXPORT: Final = re.compile(rb"^export (?:\{\};)?", re.MULTILINE)
 _TRAILING_SEPARATOR: Final = re.compile(rb",\n(?= *[)\]}])|;\n(?= *})")
+_LINE_BREAK: Final = re.compile(rb"(?<=[)}])\n")
+_CONST: Final = re.compile(rb"(?<=[;{}(])const\b")
 
 
 def _minified(text: bytes) -> bytes:
     """Remove the comments and the white space of a module, and the commas and semicolons that the
-    formatter puts before a closing bracket. No string of the module may span several lines."""
+    formatter puts before a closing bracket, and shorten ``const`` to ``let``.
+
+    This relies on the formatter's semicolons. No string of the module may span several lines.
+    """
     minified: bytes = jsmin(_TRAILING_SEPARATOR.sub(b"\n", text))
-    return minified
+    return _CONST.sub(b"let", _LINE_BREAK.sub(b"", minified))
 
 
 def joined(template: str, entry: str = "nuntwist") -> bytes:

@@ -19,6 +19,11 @@ export type AccountState = {
      */
     picture: string | null;
 };
+export type Confirmation = {
+    user: string;
+    mark: string;
+    marksChanges?: true;
+};
 /** Connects to a database as the guest or the account of this browser. A page needs only one.
  * During server-side rendering, `db` is closed and `state` is `loading`.
  * @template [Schema=unknown] the type that `nun-db types` writes, to check keys and values */

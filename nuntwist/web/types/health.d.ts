@@ -1,5 +1,5 @@
-/** After this time without a message from the node, the client sends a liveness probe. Since
- * version 2.1, a healthy node prevents that with an empty `changes` message every 25 s. */
+/** After this time without a message from the node, the client sends a liveness probe. A healthy
+ * node prevents that with an empty `changes` message every 25 s. */
 export declare const SILENCE_MS = 35000;
 /** If a WebSocket has not opened after this time, health checks begin. */
 export declare const SLOW_OPEN_MS = 3000;
@@ -13,6 +13,12 @@ export declare const fetchHead: (address: string, path: string, timeout: number,
     status: number;
     headers?: Headers;
 }>;
+/** Find out when a silent network returns, while attempts to connect hang. The checks end if the
+ * first one ends before the second begins: then the node is only busy, or the network reports its
+ * failures, which the back-off handles. Returns a controller that is aborted when the checks end.
+ * @param {string} address of the node's WebSocket
+ * @param {() => void} onReturn Called if a prompt response follows a silence. */
+export declare const watchSilence: (address: string, onReturn: () => void) => AbortController;
 /** Finds out that a silent WebSocket is dead, also if no request waits for a response. */
 export declare class IdleWatchdog {
     #private;

@@ -136,9 +136,9 @@ export declare class Database {
     /** Called when `user` or `roles` has changed.
      * @type {(user: string | null | undefined) => void} */
     onuser: (user: string | null | undefined) => void;
-    /** Fulfilled when the login succeeds. If `user` is remembered from an earlier visit, it is also
-     * fulfilled when the node cannot be reached. It is rejected if the token is wrong or the database
-     * is closed before that. A change of user replaces this promise.
+    /** Fulfilled when `user` is known: at the login, or sooner if the user is remembered from an
+     * earlier visit and the node is slow or cannot be reached. It is rejected if the token is wrong
+     * or the database is closed before that. A change of user replaces this promise.
      * @type {Promise<void>} */
     ready: Promise<void>;
     /** @type {Status} */
@@ -313,7 +313,7 @@ export declare class Database {
         signal?: AbortSignal;
     }): Promise<string>;
     /** Request an HTTP route of the application, which gets the user as `request.user`. It waits
-     * for `ready`, and fails as `unavailable` while the client is offline.
+     * while the client is connecting, and fails as `unavailable` while the client is offline.
      * @param {string} path such as `/invoices/7` @param {RequestInit} [options] as for `fetch`
      * @returns {Promise<Response>} */
     fetch(path: string, options?: RequestInit): Promise<Response>;

@@ -18,6 +18,8 @@ export declare const transact: (run: (store: IDBObjectStore) => void, { mode, du
 /** Run a step, and repeat it once if it fails, because a closed database can usually be reopened.
  * @template T @param {() => Promise<T>} step */
 export declare const withRetry: <T>(step: () => Promise<T>) => Promise<T>;
+/** The result of a function, or undefined if it throws. @template T @param {() => T} action */
+export declare const attempt: <T>(action: () => T) => T | undefined;
 /** Return the key of a record's receipt, a marker which shows that the record was inserted. The
  * first part of this key is empty, unlike that of any record, so no page mistakes a receipt for a
  * write.

@@ -1,4 +1,22 @@
 import type { Settings, Token } from "./nuntwist.js";
+export type AccountsHooks = {
+    /**
+     * Whether the remembered user is still
+     * the user of the browser; undefined if that is unknown.
+     */
+    isCurrent: (user: unknown) => boolean | undefined;
+    /**
+     * Whether the remembered user is a guest who
+     * has signed in since.
+     */
+    isFormerGuest: (user: unknown) => boolean;
+    /**
+     * Repeats the request for a token, if there is one.
+     */
+    resend: () => void;
+};
+/** @param {Settings} settings @returns {AccountsHooks | undefined} */
+export declare const hooksOf: ({ getToken }: Settings) => AccountsHooks | undefined;
 /** Provides the tokens of one session. */
 export declare class TokenSource {
     #private;
@@ -10,7 +28,7 @@ export declare class TokenSource {
     mayQueue: boolean;
     /** @param {Settings} settings @param {AbortSignal} signal aborted when the session ends
      * @param {(ms: number) => void} onFetched is told how long a token of `Accounts` has taken */
-    constructor({ token, getToken }: Settings, signal: AbortSignal, onFetched: (ms: number) => void);
+    constructor(settings: Settings, signal: AbortSignal, onFetched: (ms: number) => void);
     /** Whether a new socket can log in with `given`, without a call of `getToken`. */
     get isFresh(): boolean;
     /** Keep a token for the next login. @param {Token} token */

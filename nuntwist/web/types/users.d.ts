@@ -45,7 +45,7 @@ export declare class Users {
      * being removed, because otherwise another tab would log in with its in-memory copy (`ownToken`)
      * and store it again. */
     forgetToken(): void;
-    /** The last login with the same kind of credential.
+    /** The last login with the same kind of credential, unless its user is known to be gone.
      * @param {Settings} settings @returns {Login | undefined} */
     lastLogin(settings: Settings): Login | undefined;
     /** @param {Settings} settings @param {Login} login */

@@ -422,6 +422,7 @@ def test_the_first_writes_of_a_returning_user_belong_to_the_account(
     page = open_page()
     create_room(page, "Guest", "Lobby")
     write_offline(page, "before the sign-in")
+    guest = page.evaluate("JSON.parse(localStorage['account confirmation']).user")
     page.goto(f"{LOGIN}?next=/healthz")
     submit(page, "Email:", "back@a.test")
     expect(page.get_by_label("Code:")).to_be_visible()
@@ -437,11 +438,11 @@ def test_the_first_writes_of_a_returning_user_belong_to_the_account(
         const announced = new Promise((done) => {
             subscribe((email) => email && done(write(db.user)));
         });
-        Promise.all([db.user, announced, db.ready.then(() => write(db.user))])
+        Promise.all([announced, db.ready.then(() => write(db.user)), db.user ?? null])
             .then((users) => (window.users = users), console.error);
     }""")
-    guest, *writers = page.wait_for_function("window.users").json_value()
-    assert writers == [account, account]
+    *writers, assumed = page.wait_for_function("window.users").json_value()
+    assert (writers, assumed) == ([account, account], None)
     wait_until(lambda: "before the sign-in" in authors(site), "the guest's message")
     assert authors(site)["before the sign-in"] == guest != account
 

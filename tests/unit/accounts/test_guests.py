@@ -61,3 +61,18 @@ def test_the_cookie_of_an_unknown_session_stays() -> None:
     browser.cookies[settings.SESSION_COOKIE_NAME] = "a" * 32
     assert browser.grant()["guest"]
     assert browser.cookies[settings.SESSION_COOKIE_NAME].value == "a" * 32
+
+
+def test_only_a_change_of_the_user_replaces_the_cookie_that_scripts_read() -> None:
+    browser = Browser("10.0.0.1")
+    assert browser.grant()["marks_changes"]
+    assert settings.CHANGE_COOKIE_NAME not in browser.cookies
+    browser.sign_in("ann@a.test")
+    cookie = browser.cookies[settings.CHANGE_COOKIE_NAME]
+    assert (cookie["httponly"], cookie["path"], cookie["secure"]) == ("", "/", True)
+    signed_in = cookie.value
+    browser.grant()
+    browser.get("/accounts/sessions/")
+    assert browser.cookies[settings.CHANGE_COOKIE_NAME].value == signed_in
+    browser.post("/accounts/logout/")
+    assert browser.cookies[settings.CHANGE_COOKIE_NAME].value not in ("", signed_in)

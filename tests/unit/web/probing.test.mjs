@@ -306,7 +306,7 @@ for (const [problem, outcome] of Object.entries({
 
 test("a load balancer is checked later after a token has waited in its queue", async (t) => {
   const slowToken = () => new Promise((resolve) => setTimeout(resolve, 10_000, "token"));
-  const page = outage(t, blocked, { getToken: Object.assign(slowToken, { mayQueue: true }) });
+  const page = outage(t, blocked, { getToken: Object.assign(slowToken, { nuntwistHooks: { isCurrent() {} } }) });
   globalThis.WebSocket = class {
     close() {}
   };
