@@ -107,8 +107,8 @@ class ApplicationPart(ServicePart):
             return
         setup.plugins += self._load_in_folder(setup) if setup.owns_process else app_plugins(config)
         setup.has_app_process = self._supervisor is not None
-        children = ChildrenRecord(setup.has_app_process, config.accounts_proxy == "on")
-        write_record(self._service.files, children)
+        has_accounts = config.accounts_proxy == "on" and "accounts" in config.reserve_memory_for
+        write_record(self._service.files, ChildrenRecord(setup.has_app_process, has_accounts))
 
     def _load_in_folder(self, setup: NodeSetup) -> list[App]:
         """Load the application in its own folder, and decide whether it needs a process."""

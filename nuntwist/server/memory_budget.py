@@ -181,8 +181,7 @@ def memory_budget(
     """
     total = (config.total_memory or _machine_memory(root)) // config.workers
     programs = config.reserve_memory_for.split(",")
-    # A node forwards to the accounts server where both run in one container.
-    has_accounts = config.accounts_proxy == "on" or "accounts" in programs
+    has_accounts = "accounts" in programs
     free = total - _empty_processes(total, has_app_process, has_accounts)
     caddy_room = _caddy_room(free) if "caddy" in programs else 0
     free = _within_resource_limits(free - caddy_room)
@@ -221,6 +220,11 @@ def memory_budget(
         rate_buckets=max(scaled(_FULL.rate_buckets), MIN_BUCKETS),
         other_programs=other_programs,
     )
+
+
+def with_accounts_server(programs: str) -> str:
+    """Add the accounts server to a valid value of ``NUN_RESERVE_MEMORY_FOR``."""
+    return "caddy,accounts" if "caddy" in programs else "accounts"
 
 
 def _empty_processes(total: int, has_app_process: bool, has_accounts: bool) -> int:

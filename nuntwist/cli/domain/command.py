@@ -51,7 +51,8 @@ _LABEL: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _DOMAIN: Final = re.compile(rf"(?P<host>(?:{_LABEL}\.)*{_LABEL})(?::(?P<port>[1-9][0-9]{{0,4}}))?")
 _DATABASE: Final = re.compile(r"[A-Za-z0-9_.-]+")
 """Matches the database names that need no quotes in a settings file."""
-_ACCOUNTS_ROUTE: Final = re.compile(r"^\troute /accounts/\* \{\n.*?^\t\}\n\n", re.M | re.S)
+_NODE_UNIT: Final = "systemd/nuntwist.service"
+_ACCOUNTS_PROXY: Final = "Environment=NUN_ACCOUNTS_PROXY=on\n"
 
 
 @click.command()
@@ -104,17 +105,19 @@ def domain_files(
     """
     names = _NODE_FILES + _ACCOUNTS_FILES if has_accounts else _NODE_FILES
     files = {name: (TEMPLATES / name).read_text() for name in names}
-    files["Caddyfile"] = _caddyfile(files["Caddyfile"], address, has_accounts, tls_internal)
+    files["Caddyfile"] = _caddyfile(files["Caddyfile"], address, tls_internal)
     files["node.env"] = files["node.env"].replace("_DB=app\n", f"_DB={database}\n")
     if has_accounts:
         settings = files["accounts.env"].replace("app.example.com", address)
         files["accounts.env"] = settings.replace("_DATABASE=app\n", f"_DATABASE={database}\n")
+        # The template lacks this line, because a bare node installs the same unit.
+        files[_NODE_UNIT] = files[_NODE_UNIT].replace("ExecStart=", f"{_ACCOUNTS_PROXY}ExecStart=")
     else:
         files["node.env"] = files["node.env"].replace("=caddy,accounts\n", "=caddy\n")
     return files
 
 
-def _caddyfile(text: str, address: str, has_accounts: bool, tls_internal: bool) -> str:
+def _caddyfile(text: str, address: str, tls_internal: bool) -> str:
     site = f"{address} {{\n"
     if tls_internal:
         site += "\ttls internal\n"
@@ -123,8 +126,6 @@ def _caddyfile(text: str, address: str, has_accounts: bool, tls_internal: bool) 
         # With a custom port, disable the redirect from HTTP to HTTPS, because it would need port
         # 80, which only root may open.
         text = text.replace("\n{\n", "\n{\n\tauto_https disable_redirects\n")
-    if not has_accounts:
-        text = _ACCOUNTS_ROUTE.sub("", text)
     return text
 
 

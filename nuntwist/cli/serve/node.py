@@ -24,6 +24,7 @@ from nuntwist.errors import NodeError
 from nuntwist.programs.serve.accounts_supervisor import accounts_socket
 from nuntwist.programs.serve.restore_request import PROGRAM, RestoreRequest
 from nuntwist.programs.serve.served_node import ServePlan, single_node
+from nuntwist.server.memory_budget import with_accounts_server
 from nuntwist.server.notify import set_parent_socket
 from nuntwist.server.service import DatabaseService
 from nuntwist.tap import TwistdNode
@@ -46,6 +47,8 @@ def _make_node(reactor: Any, url: str, is_first: bool) -> DatabaseService:
         listener = accounts_socket()
         os.environ["NUN_ACCOUNTS_URL"] = f"http://127.0.0.1:{listener.getsockname()[1]}"
         os.environ["NUN_ACCOUNTS_PROXY"] = "on"
+        programs = os.environ.get("NUN_RESERVE_MEMORY_FOR", "").lower()
+        os.environ["NUN_RESERVE_MEMORY_FOR"] = with_accounts_server(programs)
         # The first login fetches the keys of the accounts server. Importing the HTTP client only
         # then would block the node just when all pages return after a deployment.
         import_module("nuntwist.net.http.fetch")

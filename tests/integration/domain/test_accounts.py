@@ -66,6 +66,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     origin = f"https://localhost:{port}"
     address = f"127.0.0.1:{accounts_port}"
     variables = {"NUN_APP": str(chat), "NUN_APP_DB": "chat", "NUN_TRUSTED_PROXIES": "127.0.0.1"}
+    variables |= {"NUN_ACCOUNTS_PROXY": "on", "NUN_ACCOUNTS_URL": f"http://{address}"}
     with (
         Process(place / "node", variables=variables) as node,
         served(Mail) as mail,
@@ -92,7 +93,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             ACCOUNTS_GOOGLE_SECRET="secret",
         )
         with (
-            caddy(place, port, NODE_ADDRESS=url, ACCOUNTS_ADDRESS=address) as trust,
+            caddy(place, port, NODE_ADDRESS=url) as trust,
             accounts,
             connect(url, "chat", token="chat-token") as db,
         ):

@@ -1,4 +1,4 @@
-"""Slow clients wait in Caddy, and never hold the connections of the accounts server."""
+"""Slow clients wait in Caddy and the node, and never hold a connection of the accounts server."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import ssl
 import struct
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
@@ -16,7 +16,7 @@ import httpx
 import pytest
 
 from tests.support.browsers.domain import caddy, program, served
-from tests.support.processes.harness import LIMIT
+from tests.support.processes.harness import LIMIT, Process
 from tests.support.processes.platforms import need_files
 from tests.support.processes.ports import free_ports
 
@@ -55,6 +55,21 @@ class Site:
         return str(response.raise_for_status().json()["token"])
 
 
+@contextmanager
+def proxies(place: Path, port: int, accounts_address: str) -> Iterator[ssl.SSLContext]:
+    """Run Caddy on a port, and behind it a node that forwards to an accounts server."""
+    variables = {
+        "NUN_ACCOUNTS_PROXY": "on",
+        "NUN_ACCOUNTS_URL": f"http://{accounts_address}",
+        "NUN_TRUSTED_PROXIES": "127.0.0.1",
+    }
+    with (
+        Process(place / "node", variables=variables) as node,
+        caddy(place, port, NODE_ADDRESS=f"127.0.0.1:{node.address('HTTP')[1]}") as trust,
+    ):
+        yield trust
+
+
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     need_files(3 * CROWD)
@@ -70,7 +85,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         ACCOUNTS_DATA=str(place / "accounts"),
         ACCOUNTS_MAIL="print",
     )
-    with caddy(place, port, ACCOUNTS_ADDRESS=address), accounts:
+    with proxies(place, port, address), accounts:
         yield Site(port, place / "caddy/pki/authorities/local/root.crt")
 
 
@@ -84,7 +99,7 @@ def test_a_token_is_served_beside_bodies_that_never_end(site: Site) -> None:
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-def test_caddy_itself_refuses_a_large_body(site: Site, is_chunked: bool) -> None:
+def test_a_large_body_does_not_reach_the_accounts_server(site: Site, is_chunked: bool) -> None:
     body = b"x" * 40_000
     if is_chunked:
         rest = b"Transfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
@@ -133,8 +148,8 @@ def test_a_token_is_served_beside_unfinished_http2_requests(
 ) -> None:
     """Unfinished requests must not use up the connections of the accounts server.
 
-    These requests have no Content-Length, so Caddy would forward their bodies in chunks unless it
-    buffered them.
+    These requests have no Content-Length, so Caddy forwards their bodies in chunks, which the node
+    must buffer.
     """
     start = requests(method, "/accounts/token", **fields) + frame(PING, 0, 0, bytes(8))
     with ExitStack() as crowd:
@@ -154,14 +169,14 @@ class EchoesConnection(BaseHTTPRequestHandler):
         self.wfile.write(", ".join(self.headers.get_all("Connection", [])).encode())
 
 
-def test_caddy_asks_the_accounts_server_to_close_each_connection(tmp_path: Path) -> None:
-    """If the connection were kept alive, a client that does not read a response larger than Caddy's
+def test_the_node_asks_the_accounts_server_to_close_each_connection(tmp_path: Path) -> None:
+    """If the connection were kept alive, a client that does not read a response larger than the
     buffers would occupy a connection of the accounts server."""
     (port,) = free_ports(1)
     url = f"https://localhost:{port}/accounts/sessions/"
     with (
         served(EchoesConnection) as address,
-        caddy(tmp_path, port, ACCOUNTS_ADDRESS=address) as trust,
+        proxies(tmp_path, port, address) as trust,
     ):
         for headers in ({}, {"Connection": "Upgrade", "Upgrade": "websocket"}):
             assert httpx.get(url, headers=headers, verify=trust, trust_env=False).text == "close"

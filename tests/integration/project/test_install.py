@@ -269,16 +269,17 @@ def on_a_domain(programs: Path, folder: Path, place: Path) -> Iterator[str]:
 
     admin = {"NUN_USER": "admin", "NUN_PWD": "the-password-of-the-test"}
     node = settings("node.env") | admin
+    unit = (folder / ".domain/systemd/nuntwist.service").read_text()
+    node |= dict(re.findall(r"(?m)^Environment=(NUN_ACCOUNTS_\w+)=(.*)", unit))
     node["NUN_HTTP_ADDR"] = node_address
     node["NUN_ACCOUNTS_URL"] = f"http://{accounts_address}"
     accounts = settings("accounts.env")
     accounts["ACCOUNTS_ADDRESS"] = accounts_address
     accounts["ACCOUNTS_NODE"] = f"http://{node_address}"
     accounts["ACCOUNTS_DATA"] = str(place / "accounts")
-    proxy = {"NODE_ADDRESS": node_address, "ACCOUNTS_ADDRESS": accounts_address}
     with (
         served(Mail) as mail,
-        caddy(place, port, folder / ".domain/Caddyfile", **proxy),
+        caddy(place, port, folder / ".domain/Caddyfile", NODE_ADDRESS=node_address),
         program([nun_db, "start"], node_port, place, **node),
         program(
             [nun_db, "accounts"],

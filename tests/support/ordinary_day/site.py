@@ -232,7 +232,7 @@ def running_site(
         site = DaySite(place, memory, mail, has_caddy)
         if has_caddy:
             node = f"127.0.0.1:{site.node_port}"
-            proxy = caddy(place, site.port, NODE_ADDRESS=node, ACCOUNTS_ADDRESS=node)
+            proxy = caddy(place, site.port, NODE_ADDRESS=node)
             site.trust = stack.enter_context(proxy)
         if example:
             site.write_example(example)

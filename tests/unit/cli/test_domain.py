@@ -49,14 +49,16 @@ def test_an_application_with_accounts_gets_every_file(run: Run) -> None:
     ("rules", "has_accounts"),
     [("[keys.a]", False), (PROVIDER.format(""), False), (PROVIDER.format("/accounts"), True)],
 )
-def test_only_accounts_get_a_route_and_units(run: Run, rules: str, has_accounts: bool) -> None:
+def test_only_accounts_get_the_proxy_and_units(run: Run, rules: str, has_accounts: bool) -> None:
     Path("app").mkdir()
     Path("app/rules.toml").write_text(rules)
     assert run("domain", "localhost:8443", "app", "--output", "out", "--tls-internal").status == 0
     files = files_of(Path("out"))
     assert "\nlocalhost:8443 {\n\ttls internal\n" in files["Caddyfile"]
     assert files["Caddyfile"].count("{$NODE_ADDRESS:") == 1
-    assert ("accounts" in files["Caddyfile"]) == has_accounts
+    assert "accounts" not in files["Caddyfile"]
+    unit = files["systemd/nuntwist.service"]
+    assert unit.count("\nEnvironment=NUN_ACCOUNTS_PROXY=on\n") == has_accounts
     programs = "caddy,accounts" if has_accounts else "caddy"
     assert f"\nNUN_RESERVE_MEMORY_FOR={programs}\n" in files["node.env"]
     assert any("accounts" in name for name in files) == has_accounts
@@ -68,10 +70,18 @@ def test_a_file_that_differs_is_replaced_only_by_force(run: Run) -> None:
     assert run("domain", "a.example").status == 0
     before = files_of(OUTPUT)
     Path("rules.toml").write_text(ACCOUNTS)
-    is_refused(run("domain", "a.example"), "has another Caddyfile, node.env; --force")
+    is_refused(
+        run("domain", "a.example"), "has another node.env, systemd/nuntwist.service; --force"
+    )
     assert files_of(OUTPUT) == before
     assert run("domain", "a.example", "--force").status == 0
-    assert "/accounts/*" in files_of(OUTPUT)["Caddyfile"]
+    assert "NUN_ACCOUNTS_PROXY" in files_of(OUTPUT)["systemd/nuntwist.service"]
+
+
+def test_the_node_is_restarted_with_its_new_unit_before_caddy_gets_its_new_file() -> None:
+    script = (TEMPLATES / "install").read_text()
+    steps = ["daemon-reload", "try-restart nuntwist", "/etc/caddy/", "reload-or-restart caddy"]
+    assert sorted(steps, key=script.index) == steps
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import weakref
+from dataclasses import replace
 
 from twisted.logger import capturedLogs, formatEvent
 
@@ -11,7 +12,7 @@ from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.base.limits import Limits
 from nuntwist.config import NodeConfig
 from nuntwist.server.configured_limits import node_limits
-from nuntwist.server.memory_budget import MemoryBudget, memory_budget
+from nuntwist.server.memory_budget import MemoryBudget, memory_budget, with_accounts_server
 from nuntwist.sessions.cpu_usage import REMEMBERED, CpuAccounts
 from nuntwist.settings import GIB, MIB
 from nuntwist.testing import MemoryNode
@@ -29,12 +30,12 @@ POOLS = (
 
 
 def of_serve(mebibytes: int, **settings: int) -> MemoryBudget:
-    config = NodeConfig(total_memory=mebibytes * MIB, accounts_proxy="on", **settings)
-    return memory_budget(config, has_app_process=True)
+    return of_domain(mebibytes, with_accounts_server("nothing"), **settings)
 
 
 def of_domain(mebibytes: int, programs: str = "caddy,accounts", **settings: int) -> MemoryBudget:
     config = NodeConfig(total_memory=mebibytes * MIB, reserve_memory_for=programs, **settings)
+    config = replace(config, accounts_proxy="on")
     return memory_budget(config, has_app_process=True)
 
 
@@ -88,6 +89,11 @@ def test_an_upgrade_lowers_no_limit_for_data() -> None:
     assert of_serve(256).data >= 23_674_880
     assert of_serve(512).data >= 101_662_720
     assert of_domain(512, NodeConfig().reserve_memory_for).data >= 121_159_680
+
+
+def test_the_accounts_server_of_serve_is_added_to_a_reservation() -> None:
+    assert of_domain(512, with_accounts_server("caddy")) == of_domain(512, "caddy,accounts")
+    assert of_domain(512, "caddy").free > of_domain(512, "caddy,accounts").free
 
 
 def test_explicit_limits_must_leave_room_for_a_burst_of_sign_ins() -> None:
