@@ -104,6 +104,17 @@ def headers_in(head: bytes, *wanted: bytes) -> list[bytes]:
     return [value for name, _, value in headers if name.lower() in wanted]
 
 
+def has_lost_upgrade(head: bytes) -> bool:
+    """Whether a WebSocket handshake lacks a part that proxies drop unless they are configured for
+    WebSocket. A plain request, such as a health check, has none of the headers of a handshake."""
+    if not headers_in(head, b"sec-websocket-key", b"sec-websocket-version", b"origin"):
+        return False
+    request_line = head.partition(b"\r\n")[0]
+    connection = b",".join(headers_in(head, b"connection")).lower()
+    asks_for_upgrade = bool(headers_in(head, b"upgrade")) and b"upgrade" in connection
+    return not asks_for_upgrade or request_line.endswith(b" HTTP/1.0")
+
+
 SIGNATURE: Final = b"\r\n\r\n\0\r\nQUIT\n"
 MAX_LINE: Final = 107
 """The maximum length of a version 1 PROXY protocol header in bytes, as the specification sets
