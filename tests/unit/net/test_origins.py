@@ -260,3 +260,32 @@ def test_the_origin_of_the_node_itself_is_allowed_unless_it_can_be_spoofed(
     assert not origins.admit(origin, host, has_tls)
     origins.own_ports.add(3013)
     assert origins.admit(origin, host, has_tls) == admitted
+
+
+@pytest.mark.parametrize(
+    ("origin", "is_allowed"),
+    [
+        ("https://pr-7.a.example", True),
+        ("https://PR-7.a.example:443", True),
+        ("https://pr-7.b.example:8443", True),
+        ("https://pr-7.b.example", False),
+        ("https://pr-7.a.example:8443", False),
+        ("http://pr-7.a.example", False),
+        ("http://pr-7.a.example:443", False),
+        ("https://a.example", False),
+        ("https://.a.example", False),
+        ("https://*.a.example", False),
+        ("https://x.pr-7.a.example", False),
+        ("https://pr-7-a.example", False),
+        ("https://pr-7.a.example.net", False),
+    ],
+)
+def test_a_wildcard_stands_for_one_label(origin: str, is_allowed: bool) -> None:
+    listed = ("https://*.a.example", "https://*.b.example:8443")
+    assert Origins(listed).is_listed(origin) == is_allowed
+    assert Origins(listed).admit_page(origin, "db.example") == is_allowed
+    assert (status(listed, origin) == 101) == is_allowed
+
+
+def test_a_wildcard_admits_no_host() -> None:
+    assert not Origins(["https://*.a.example"], local_only=True).admit_host("pr-7.a.example")
