@@ -201,6 +201,16 @@ def test_dev_works_for_a_user_who_cannot_have_a_local_password(
         assert foreign.status_code == 403
 
 
+def test_dev_trusts_a_proxy_on_this_machine(folder: Path) -> None:
+    with Dev(folder) as dev:
+        headers = {"X-Forwarded-For": "203.0.113.7", "Authorization": "Bearer wrong"}
+        httpx.get(f"{dev.url}/v1/db/app/keys/a", headers=headers, trust_env=False)
+        dev.wait_for("Refused login")
+        refusals = client.Admin(dev.url, "nun", local_password()).refusals()
+        assert refusals[0]["address"] == "203.0.113.7"
+        assert "NUN_TRUSTED_PROXIES" not in dev.printed()
+
+
 def test_dev_prints_function_output_and_errors_and_survives_a_node_crash(folder: Path) -> None:
     with Dev(folder) as dev:
         dev.child.send_signal(signal.SIGUSR1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from typing import Any
 from unittest import mock
 
@@ -108,6 +109,17 @@ def test_only_a_trusted_proxy_names_the_host(site: Site, trusted: list[str], hos
     page = Connection(site.node, site.http)
     page.deliver(f"OPTIONS /v1/db/app/call HTTP/1.1\r\n{headers}\r\n\r\n".encode())
     assert page.taken().split()[1] == (b"204" if trusted else b"403")
+
+
+@pytest.mark.parametrize(("sent", "host"), [("localhost", "app.test"), ("b.test", "b.test")])
+def test_in_development_only_a_request_for_this_machine_names_the_host(
+    site: Site, sent: str, host: str
+) -> None:
+    policy = site.node.policy
+    policy.settings = replace(policy.settings, is_for_development=True)
+    policy.trusted = TrustedProxies([SENDER])
+    site.post(f"Host: {sent}\r\nX-Forwarded-Host: app.test")
+    assert f"Host: {host}" in site.upstream[0].taken().decode().splitlines()
 
 
 def test_a_request_over_tls_is_forwarded_as_https(site: Site) -> None:
