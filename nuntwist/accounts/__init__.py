@@ -26,6 +26,7 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``sessions``   how long sessions last, and the deletion of expired data
 - ``limits``     counts events, running requests and log records; ``guards`` enforces the limits
 - ``appearance`` the application's name and style sheet
+- ``static_files`` the style sheet and the script of the forms
 - ``server``     runs the server; ``__main__`` runs it as a child of a node
 - ``headers``    removes the headers and cookies that the server does not use
 - ``proxies``    checks the host and restores the path of a request that came through a proxy

@@ -11,6 +11,7 @@ from pathlib import Path
 from django.conf import settings
 from django.http import HttpRequest
 
+from nuntwist.accounts import static_files
 from nuntwist.base.text import decode_text
 
 
@@ -60,5 +61,6 @@ def template_variables(request: HttpRequest) -> dict[str, object]:
     return {
         "application": current.values(),
         "has_passwords": settings.CONFIG.passwords,
+        "static_version": static_files.VERSION,
         "sign_up": settings.CONFIG.sign_up,
     }

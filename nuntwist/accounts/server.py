@@ -21,6 +21,7 @@ from waitress.server import create_server
 from nuntwist.accounts import outbox
 from nuntwist.accounts.config import THREADS, AccountsStartError, AccountsUnreachable
 from nuntwist.accounts.headers import ReducingParser
+from nuntwist.accounts.static_files import serve_static_files
 from nuntwist.base.addresses import join_address
 
 CLEAN_SECONDS = 60
@@ -46,13 +47,14 @@ def serve(
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     os.umask(0o077)
     os.environ["DJANGO_SETTINGS_MODULE"] = "nuntwist.accounts.settings"
-    application = get_wsgi_application()
+    django = get_wsgi_application()
     # These modules can be imported only after Django is set up.
     from nuntwist.accounts import database
     from nuntwist.accounts.guards import limit_requests
 
     _set_up_database(on_waiting)
-    server = _listen(limit_requests(application), settings.CONFIG.address, listener)
+    application = serve_static_files(limit_requests(django))
+    server = _listen(application, settings.CONFIG.address, listener)
     print(f"The accounts server listens on {_address_of(server)}.", flush=True)
     threading.Thread(target=_clean_forever, daemon=True).start()
     if settings.SCHEMA is not None:
