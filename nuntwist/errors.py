@@ -10,12 +10,13 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, TypeAlias
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from nuntwist.base.log_entry import LogEntry
 
 SHOWN: Final = 64
 """The maximum number of bytes of invalid input that an error message quotes."""
+MAX_SHOWN_KEY: Final = 200
 ALREADY_LOGGED: Final = "logged"
 Details: TypeAlias = dict[str, str | int | None]
 
@@ -169,6 +170,15 @@ def shorten(text: bytes, longest: int = SHOWN) -> bytes:
     if len(text) <= longest:
         return text
     return text[:longest].decode("utf-8", "ignore").encode() + b"..."
+
+
+def naming_key(error: Error, key: bytes) -> Error:
+    """Add the key of a failed write to what the admin learns of an error. A request to retry stays
+    as it is, because a cause would turn it into a refusal."""
+    if error.retry:
+        return error
+    name = b'key "%b"' % shorten(key, MAX_SHOWN_KEY)
+    return structs.replace(error, cause=name + b": " + error.cause if error.cause else name)
 
 
 class NodeError(Exception):

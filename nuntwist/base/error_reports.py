@@ -7,6 +7,7 @@ import sys
 from typing import Final
 
 from twisted.logger import Logger
+from twisted.python.reflect import safe_str
 
 LOGGER_NAME: Final = "nuntwist.app.errors"
 """The name of the logger in Python's ``logging``. The server log skips its records, because the
@@ -34,3 +35,9 @@ def report_exception(error: BaseException, kind: str, name: str) -> None:
         _python_logger.error("the %s %s has failed", kind, name, exc_info=error)
     except Exception:
         _logger.failure("an exception of {name} could not be reported", name=name)
+
+
+def message_with_notes(error: BaseException | None) -> str:
+    """Return the message of an exception for the admin, with its notes (PEP 678) in parentheses."""
+    notes = getattr(error, "__notes__", ())
+    return safe_str(error) + "".join(f" ({safe_str(note)})" for note in notes)

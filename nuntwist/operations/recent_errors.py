@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 import twisted
 from nuntwist.base.clock import IClock
+from nuntwist.base.error_reports import message_with_notes
 from nuntwist.base.metrics import Counters
 from nuntwist.base.recent import Recent
 from nuntwist.errors import shorten
@@ -65,7 +66,9 @@ class RecentErrors:
             kind=kind,
             time=self._clock.wall(),
             count=earlier.count + 1 if earlier else 1,
-            message=_clipped(f"{type_name}: {failure.getErrorMessage()}".removesuffix(": ")),
+            message=_clipped(
+                f"{type_name}: {message_with_notes(failure.value)}".removesuffix(": ")
+            ),
             traceback=earlier.traceback if earlier else _format(frames),
         )
 

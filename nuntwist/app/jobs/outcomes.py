@@ -11,6 +11,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from nuntwist.app.jobs.queue import SLICE_JOBS
+from nuntwist.base.error_reports import message_with_notes
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import NodeInfo
@@ -279,5 +280,5 @@ class Outcomes:
 
 
 def _text_of(failure: Failure) -> str:
-    text = f"{type(failure.value).__name__}: {failure.getErrorMessage()}"
+    text = f"{type(failure.value).__name__}: {message_with_notes(failure.value)}"
     return text[:MAX_ERROR].encode(errors="replace").decode()

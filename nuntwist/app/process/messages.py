@@ -26,8 +26,8 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from twisted.python.failure import Failure
-from twisted.python.reflect import safe_str
 
+from nuntwist.base.error_reports import message_with_notes
 from nuntwist.operations.refused import Refused
 from nuntwist.server.children.code_changes import Sources
 
@@ -76,7 +76,7 @@ class ErrorReport(NamedTuple):
         frames = traceback.walk_tb(error.__traceback__)
         return cls(
             type(error).__name__,
-            safe_str(error)[:MAX_TEXT],
+            message_with_notes(error)[:MAX_TEXT],
             isinstance(error, Refused),
             [(frame.f_code.co_name, frame.f_code.co_filename, line) for frame, line in frames],
             "".join(traceback.format_exception(error))[:MAX_TEXT],

@@ -27,7 +27,7 @@ from nuntwist.errors import ALREADY_LOGGED, CommandError, Error, ErrorKind
 from nuntwist.operations.common import shown, standing_of
 from nuntwist.operations.refused import REFUSED
 from nuntwist.protocol.calls.call import Call, Needs, operation
-from nuntwist.protocol.calls.requests import Credentials, Transaction, Write
+from nuntwist.protocol.calls.requests import Credentials, Write
 from nuntwist.protocol.calls.results import Refusal, RefusalList
 from nuntwist.sessions.session import Session
 
@@ -92,7 +92,8 @@ class Refusals:
         is_login = call.operation in ("login", "use_db")
         is_refusal = is_login or error.details is not None or error.kind in _KINDS
         is_refusal |= call.operation == "call"
-        if not is_refusal or (error.retry and not error.cause) or session.identity.admin:
+        # The cause is never sent to a client, so even the admin finds it only here.
+        if not error.cause and (not is_refusal or error.retry or session.identity.admin):
             return
         principal = session.identity.principal
         details = error.details or {}
@@ -145,7 +146,8 @@ class Refusals:
                 "visitors of the database {name!r} are refused at a limit: {why!r}; {remedy}."
                 " Refusals: {count}, the last one from {address}",
                 name=refusal.database,
-                why=refusal.reason,
+                # The cause is left out, because it may name a key that contains a secret.
+                why=shown(error.message, MAX_REASON),
                 remedy=remedy,
                 count=count,
                 address=refusal.address,
@@ -177,11 +179,7 @@ def _asked(session: Session, call: Call, error: Error) -> tuple[str, bytes | Non
     """Return the request name to display for a call, and the call's key or pattern if it has
     one."""
     request = _REQUESTS.get(call.operation, call.operation.replace("_", "-"))
-    first = call.arguments[0] if call.arguments else None
-    if isinstance(first, Transaction) and error.index is not None:
-        # ``error.index`` can be out of range: a retry gets the saved response of the first attempt,
-        # even if it carries different writes.
-        first = first.writes[error.index] if error.index < len(first.writes) else None
+    first = call.subject(error.index)
     match first:
         case Write():
             return first.kind, first.key

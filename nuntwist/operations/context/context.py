@@ -19,7 +19,7 @@ from nuntwist.client.values.unset import encode_patch
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.database.json_values import key_of, version_of
 from nuntwist.database.queries.query import Selection
-from nuntwist.errors import NOT_MET, CommandError, Error, ErrorKind, UsageError
+from nuntwist.errors import NOT_MET, CommandError, Error, ErrorKind, UsageError, naming_key
 from nuntwist.jobs import records
 from nuntwist.jobs.definitions import Job
 from nuntwist.operations import prefix_mistakes
@@ -67,6 +67,23 @@ class ContextWriteOptions(ContextSetOptions, total=False):
 
     ttl_ms: int | None
     keep_ttl: bool | None
+
+
+class _WriteOf:
+    """A context manager that names a key in the cause of a ``CommandError``. It is a class, because
+    a generator would cost each write several times as much."""
+
+    __slots__ = ("_key",)
+
+    def __init__(self, key: bytes) -> None:
+        self._key = key
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _type: object, exception: BaseException | None, _traceback: object) -> None:
+        if isinstance(exception, CommandError):
+            exception.error = naming_key(exception.error, self._key)
 
 
 class Context(ReadContext):
@@ -124,9 +141,10 @@ class Context(ReadContext):
             options["ttl_ms"] = ttl_ms
         if keep_ttl is not None:
             options["keep_ttl"] = keep_ttl
-        if options:
-            self._check_options(name, ContextWriteOptions, options)
-        self._set(name, bytes(encode(value)), options, keep_ttl=bool(keep_ttl))
+        with _WriteOf(name):
+            if options:
+                self._check_options(name, ContextWriteOptions, options)
+            self._set(name, bytes(encode(value)), options, keep_ttl=bool(keep_ttl))
         self._staged.typed_reads.note_set(key, value)
 
     def add(
@@ -154,26 +172,29 @@ class Context(ReadContext):
     def merge(self, key: str, members: object, **options: Unpack[ContextWriteOptions]) -> None:
         """Merge fields into an existing object; a field set to None is removed."""
         name = key_of(key)
-        self._check_options(name, ContextWriteOptions, options)
-        patch = encode_patch(members)
-        require_object("members", members, patch)
-        compute = KINDS["merge"].compute
-        assert compute is not None
-        # Merge into the value as it was written, which may ask to keep the time of the last update.
-        earlier = self._staged.writes.get(name)
-        current = self._read(name) if earlier is None else self._charged(earlier.value)
-        merged = compute(current, Write("json", "merge", name, bytes(patch)))
-        keep_ttl = options.get("keep_ttl") is not False
-        self._set(name, merged, options, keep_ttl=keep_ttl, patch=bytes(patch))
+        with _WriteOf(name):
+            self._check_options(name, ContextWriteOptions, options)
+            patch = encode_patch(members)
+            require_object("members", members, patch)
+            compute = KINDS["merge"].compute
+            assert compute is not None
+            # Merge into the value as it was written, which may ask to keep the time of the last
+            # update.
+            earlier = self._staged.writes.get(name)
+            current = self._read(name) if earlier is None else self._charged(earlier.value)
+            merged = compute(current, Write("json", "merge", name, bytes(patch)))
+            keep_ttl = options.get("keep_ttl") is not False
+            self._set(name, merged, options, keep_ttl=keep_ttl, patch=bytes(patch))
 
     def remove(self, key: str, **options: Unpack[ContextConditions]) -> None:
         """Remove a key, if it exists."""
         name = self._single_key(key, instead="remove_matching")
-        error = misplaced_pattern(self._database, name, is_removal=True)
-        if error is not None and not self._is_command and name not in self._staged.writes:
-            raise CommandError(error)
-        self._check_options(name, ContextConditions, options)
-        self._stage(Write("json", "remove", name))
+        with _WriteOf(name):
+            error = misplaced_pattern(self._database, name, is_removal=True)
+            if error is not None and not self._is_command and name not in self._staged.writes:
+                raise CommandError(error)
+            self._check_options(name, ContextConditions, options)
+            self._stage(Write("json", "remove", name))
 
     def remove_matching(self, pattern: str) -> int:
         """Remove all keys that match a pattern, including those that this call has set, and return

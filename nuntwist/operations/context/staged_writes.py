@@ -14,7 +14,7 @@ from nuntwist.client.values.dropped_fields import TypedReads
 from nuntwist.database.json_values import key_of, to_json
 from nuntwist.database.key_index import SortedIndex
 from nuntwist.database.queries.query import Selection
-from nuntwist.errors import DENIED, CommandError, Error, UsageError
+from nuntwist.errors import DENIED, CommandError, Error, UsageError, naming_key
 from nuntwist.operations.common import selected
 from nuntwist.operations.context.node_fields import carry_node_fields
 from nuntwist.operations.context.own_writes import UNKNOWN_ORDER, OwnWrites
@@ -178,10 +178,11 @@ class StagedWrites:
         result = writer.write(self.author, self.database, writes, is_counted, self._validator_time)
         if isinstance(result, Error):
             if result.index is not None:
-                result = self._without_hidden_fields(result, writes[result.index].key)
+                key = writes[result.index].key
+                result = naming_key(self._without_hidden_fields(result, key), key)
             return structs.replace(result, index=None)
-        for key in self.typed_reads.suspects():
-            self.typed_reads.verify(key, self.database.value(key.encode()) or b"")
+        for name in self.typed_reads.suspects():
+            self.typed_reads.verify(name, self.database.value(name.encode()) or b"")
         return Written(result.version, () if returned is None else (to_json(returned).decode(),))
 
     def _without_hidden_fields(self, error: Error, key: bytes) -> Error:

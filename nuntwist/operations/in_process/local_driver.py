@@ -18,7 +18,7 @@ from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import PendingRequest, Reply
 from nuntwist.client.values import Body
 from nuntwist.client.waiting import GiveUp, Start, wait_for
-from nuntwist.errors import NOT_RUNNING, CommandError, Error
+from nuntwist.errors import NOT_RUNNING, CommandError, Error, naming_key
 from nuntwist.operations.in_process.local_backend import (
     CHUNK_TIMEOUT,
     LocalBackend,
@@ -28,6 +28,7 @@ from nuntwist.operations.in_process.local_backend import (
 from nuntwist.operations.in_process.local_requests import LocalRequests
 from nuntwist.operations.refused import REFUSED
 from nuntwist.protocol.calls.call import Call
+from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.jsonrpc.encoding import error_fields, result_of
 from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.sessions.identity import JobRun
@@ -207,7 +208,12 @@ class LocalDriver(LocalBackend):
 
         async def run_call(requests: LocalRequests) -> bytes:
             call = make(requests)
-            result = await requests.run(self._name, call, self._charged_address, self._job_run)
+            try:
+                result = await requests.run(self._name, call, self._charged_address, self._job_run)
+            except CommandError as refusal:
+                if isinstance(write := call.subject(refusal.error.index), Write):
+                    refusal.error = naming_key(refusal.error, write.key)
+                raise
             return result_of(call, result)
 
         return await self._attempt(run_call)
@@ -264,4 +270,7 @@ def _result_of(outcome: object) -> Any:
 def _exception_of(error: Error) -> Exception:
     exception = error_of(error.text, json.decode(b"{%b}" % error_fields(error)))
     exception.is_refused = error.code == REFUSED
+    if error.cause:
+        # A note is not a part of the message, which a route might send to a visitor.
+        exception.add_note(error.cause.decode("utf-8", "replace"))
     return exception

@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from nuntwist.access.policy import Action
 from nuntwist.errors import Error
-from nuntwist.protocol.calls.requests import Numbering
+from nuntwist.protocol.calls.requests import Numbering, Transaction
 
 _Handler = TypeVar("_Handler", bound=Callable[..., Any])
 
@@ -109,3 +109,13 @@ class Call(Struct, gc=False):
     numbering: Numbering | None = None
     error: Error | None = None
     as_admin: bool = False
+
+    def subject(self, index: int | None) -> object:
+        """Return what an error of this call is about: its first argument, or the write of a
+        transaction that has the error's ``index``."""
+        first = self.arguments[0] if self.arguments else None
+        if not isinstance(first, Transaction) or index is None:
+            return first
+        # The index can be out of range: a retry gets the saved response of the first attempt, even
+        # if it carries different writes.
+        return first.writes[index] if index < len(first.writes) else None
