@@ -21,6 +21,7 @@ from tests.support.processes.harness import wait_until
 from tests.support.replaced_data import instructions
 from tests.support.servers.debian import Machine, require_containers, wheelhouse
 from tests.support.servers.s3 import WEED
+from tests.support.upgrades.release import previous_release as previous_release
 
 GUIDE = ROOT / "docs/operations/domain.md"
 BACKUPS = ROOT / "docs/operations/backups.md"
@@ -312,6 +313,41 @@ def test_an_application_survives_deployments_a_reboot_and_the_loss_of_its_machin
         restore_and_undo(second)
         repair(second)
         check_site(second, token)
+
+
+@pytest.mark.campaign
+def test_new_files_replace_those_of_the_previous_release(
+    tmp_path: Path, previous_release: Path
+) -> None:
+    require_containers()
+    sources = tmp_path / "sources"
+    write_sources(sources)
+    binds = {
+        "/wheels": wheelhouse(),
+        "/sources": sources,
+        "/etc/pip.conf": sources / "pip.conf",
+        "/previous": previous_release,
+    }
+    write_files = "/opt/nuntwist/bin/python -Pm nuntwist.cli domain --tls-internal --force"
+    write_files += " app.example.com /srv/app/v1"
+    budgets = "journalctl -u nuntwist --output cat | grep -o 'memory budget.*'"
+    with Machine(tmp_path / "machine", binds) as machine:
+        token = install(machine)
+        # The new wheel must work with the old files, also on a server without a reservation.
+        machine.run(f"""
+            PYTHONPATH=/previous {write_files}
+            /srv/app/v1/.domain/install
+            sed -i /RESERVE/d /etc/nuntwist/nuntwist.env
+            systemctl restart nuntwist""")
+        sign_in_and_write(machine)
+        before = machine.run(budgets).splitlines()
+
+        machine.run(f"{write_files}; /srv/app/v1/.domain/install")
+        assert machine.run(budgets).splitlines() == [*before, before[-1]]
+        check_site(machine, token)
+        machine.run(f"{CURL} -o /dev/null {ORIGIN}/accounts/forms.js")
+        # A server such as Next.js asks the node itself for a visitor's token.
+        machine.run(f"{CURL} -X POST http://127.0.0.1:3013/accounts/token")
 
 
 def s3_request(method: str, path: str, options: str = "") -> str:
