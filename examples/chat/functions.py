@@ -114,6 +114,10 @@ def leave_room(context: Context, room: Id) -> None:
 def delete_account(context: Context) -> None:
     """Remove the caller's name and memberships, and schedule the removal of the messages."""
     user = context.user
+    # The ban stops an account's other devices, whose tokens can last for an hour at most. The user
+    # of another provider is not banned, because the next login has the same id.
+    if user and user.startswith("account:"):
+        context.set(f"deleted/{user}", True, ttl_ms=2 * 3_600_000)
     rooms = [id_of(key) for key in context.query(f"joined/{user}/*")]
     for room in rooms:
         leave_room(context, room)

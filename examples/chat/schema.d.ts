@@ -2,6 +2,12 @@
 
 export interface Schema {
   keys: {
+    "deleted/{user}": {
+      input: true;
+      value: true;
+      order_by: never;
+      where: never;
+    };
     "deletions/{user}": {
       input: Array<string>;
       value: Array<string>;

@@ -121,7 +121,7 @@ class VisitorPolicy(Policy):
         """
         rules = self.rules
         # With ``since``, the caller checks for past bans itself; see ``ban_keys``.
-        if rules.banned and self.since is None and self.banning():
+        if rules.banned and self.since is None and self.banning(rule, action):
             return None
         # Test the superuser conditions last. A watch is checked again whenever a key that was read
         # to allow it changes, and ordinary watches should not depend on the keys that define
@@ -134,13 +134,21 @@ class VisitorPolicy(Policy):
                 return condition
         return None
 
-    def banning(self) -> Condition | None:
+    def banning(self, rule: KeyRule = _NO_RULE, action: str = "") -> Condition | None:
         """Return the first condition of the setting ``banned`` that the visitor meets; None if the
         visitor is not banned, or if the admin forces the request. No other code decides a ban.
 
+        :param rule: for the action ``call``, a ban that this rule lists as a condition is ignored.
+            A function that has banned its caller can thus be repeated.
         :raise CommandError: if the result needs the key index, which is still being built.
         """
-        return None if self.principal.is_forced else self._first_met(self.rules.banned)
+        if self.principal.is_forced:
+            return None
+        bans = self.rules.banned
+        if action == "call":
+            admitted = [condition.text for condition in rule.conditions[action]]
+            bans = tuple(ban for ban in bans if ban.text not in admitted)
+        return self._first_met(bans)
 
     def effective_principal(self) -> Principal:
         """Return the visitor as an HTTP route sees it. No rule protects a route, so a banned user

@@ -77,7 +77,8 @@ def delete(account: str, database: str, account_only: bool, yes: bool) -> None:
         return
     say(printable(f"Deleted {user} ({found.email}), and ended its sessions."))
     lifetime = store.token_lifetime()
-    say(f"Tokens that were already issued stay valid for up to {lifetime}, unless you ban the id.")
+    tokens = f"Tokens that were already issued stay valid for up to {lifetime}"
+    say(f"{tokens}, unless the id is banned.")
     _warn_of_return(found.email)
 
 

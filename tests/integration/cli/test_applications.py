@@ -329,7 +329,7 @@ def test_the_template_with_accounts_passes_its_tests_and_has_the_code_of_the_gui
         assert expected in (tmp_path / "public/app.js").read_text()
     command = [sys.executable, "-m", "pytest", "-p", "no:schemathesis"]
     tested = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-    assert "4 passed" in tested.stdout, tested.stdout
+    assert "5 passed" in tested.stdout, tested.stdout
 
 
 def test_dev_reports_a_port_in_use_with_its_option(tmp_path: Path) -> None:

@@ -166,7 +166,8 @@ def test_a_banned_user_is_deleted_through_a_secondary(
     app: Path, serve: Serve, settings: dict[str, str]
 ) -> None:
     rules = (app / "rules.toml").read_text()
-    (app / "rules.toml").write_text(rules.replace("[auth]", '[auth]\nbanned = "exists bans/{me}"'))
+    bans = 'banned = ["exists deleted/{me}", "exists bans/{me}"]'
+    (app / "rules.toml").write_text(rules.replace('banned = "exists deleted/{me}"', bans))
     primary = serve(**settings).ready()
     secondary = serve(**settings).ready()
     ann = Visitor(primary.port)

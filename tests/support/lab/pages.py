@@ -41,7 +41,9 @@ def write_application(folder: Path) -> Path:
     """Write the template with accounts, with the lab's rules and script. Return the folder."""
     assert nun_db("init", "--accounts", folder)[0] == 0
     rules = folder / "rules.toml"
-    with_bans = rules.read_text().replace("[auth]\n", '[auth]\nbanned = "exists bans/{me}"\n')
+    with_bans = rules.read_text().replace(
+        'banned = "exists deleted/{me}"', 'banned = ["exists deleted/{me}", "exists bans/{me}"]'
+    )
     rules.write_text(with_bans + _RULES)
     shutil.copy(Path(__file__).with_name("activities.js"), folder / "public/app.js")
     return folder

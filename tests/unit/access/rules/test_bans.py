@@ -21,7 +21,7 @@ from nuntwist.plugins import Command
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes import stored_files
 from tests.support.memory_nodes.routes import Client
-from tests.support.memory_nodes.rules import Site, token_of
+from tests.support.memory_nodes.rules import Site, site_with_functions, token_of
 
 RULES = """
 [auth]
@@ -251,3 +251,32 @@ def test_a_ban_is_not_decided_for_a_login_under_earlier_rules() -> None:
     policy = VisitorPolicy(database, Principal(b"signed:eve", rules=b"an earlier digest"))
     with pytest.raises(CommandError, match="the rules have changed"):
         policy.effective_principal()
+
+
+@pytest.mark.parametrize(
+    ("bans", "allowed"),
+    [
+        ([], ["leave", "stay"]),
+        (["deleted"], ["leave"]),
+        (["bans"], []),
+        (["deleted", "bans"], []),
+    ],
+)
+def test_a_function_is_exempt_only_from_the_ban_that_it_lists(
+    bans: list[str], allowed: list[str]
+) -> None:
+    rules = """
+        auth.banned = ["exists deleted/{me}", "exists bans/{me}"]
+        functions.leave.call = ["anyone", "exists  deleted/{me}"]
+        functions.stay.call = "anyone"
+        keys.note.write = ["anyone", "exists deleted/{me}"]
+    """
+    code = "from nuntwist.app import App\napp = App()\n"
+    code += "@app.transaction\ndef leave(context): pass\n@app.transaction\ndef stay(context): pass"
+    site = site_with_functions(rules=rules, code=code)
+    eve = site.visitor("eve")
+    site.set({f"{ban}/signed:eve": True for ban in bans})
+    names = [name for name in ("leave", "stay") if "message" not in eve.call("call", name=name)]
+    assert names == allowed
+    eve.call("set", key="note", value=1)
+    assert site.value("note") == (None if bans else 1)

@@ -50,6 +50,8 @@ def withdraw(context: Context, email: str) -> None:
 @app.transaction
 def delete_account(context: Context) -> None:
     """Remove the caller's keys. The accounts server calls this before it deletes the user."""
+    # The ban stops the user's other devices, whose tokens can last for an hour at most.
+    context.set(f"deleted/{context.user}", True, ttl_ms=2 * 3_600_000)
     readers = context.query("shared/*", where={"owner": context.user})
     accepted = context.query(f"shared/{context.user}/*", limit=200)
     # These hold the caller's address, and a page that is still open would accept them again.

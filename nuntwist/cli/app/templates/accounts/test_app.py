@@ -40,9 +40,19 @@ def test_a_deleted_account_leaves_nothing(nuntwist_app: TemporaryDatabase) -> No
     ben.call("invite", {"email": "ann@example.com"})
     ann.call("delete_account")
     assert ben.count(f"invitations/{ben.user}/*") == 0
-    assert ann.count(f"notes/{ann.user}/*") == 0
-    assert ann.count(f"invitations/{ann.user}/*") == 0
+    assert nuntwist_app.count(f"notes/{ann.user}/*") == 0
+    assert nuntwist_app.count(f"invitations/{ann.user}/*") == 0
     assert ben.count(f"shared/{ben.user}/*") == 0
+
+
+def test_a_deleted_user_writes_nothing_more(nuntwist_app: TemporaryDatabase) -> None:
+    laptop = nuntwist_app.visitor(email="ann@example.com")
+    phone = nuntwist_app.visitor(email="ann@example.com")
+    laptop.call("delete_account")
+    with pytest.raises(Forbidden):
+        phone.add(f"notes/{phone.user}/", "milk")
+    # The accounts server calls the function again if the rest of the deletion has failed.
+    laptop.call("delete_account")
 
 
 def test_an_unverified_address_accepts_no_invitation(nuntwist_app: TemporaryDatabase) -> None:
