@@ -228,8 +228,10 @@ def test_github_sign_in_refuses_unused_and_oversized_parameters(device: Devices)
     stranger = device()
     stranger.get(LOGIN)
     fields = {"csrfmiddlewaretoken": stranger.cookies["csrftoken"]}
-    for query in ("process=connect", f"next=/{'x' * 20_000}"):
-        assert stranger.post(f"/accounts/github/login/?{query}", data=fields).status_code == 400
+    # The node refuses the longest query itself.
+    statuses = {"process=connect": 400, f"next=/{'x' * 10_000}": 400, f"next=/{'x' * 20_000}": 431}
+    for query, status in statuses.items():
+        assert stranger.post(f"/accounts/github/login/?{query}", data=fields).status_code == status
     assert "__Host-session" not in stranger.cookies
 
 

@@ -330,7 +330,7 @@ def test_new_files_replace_those_of_the_previous_release(
     }
     write_files = "/opt/nuntwist/bin/python -Pm nuntwist.cli domain --tls-internal --force"
     write_files += " app.example.com /srv/app/v1"
-    budgets = "journalctl -u nuntwist --output cat | grep -o 'memory budget.*'"
+    budgets = "journalctl -u nuntwist --output cat | grep -o 'memory budget.*, indexes'"
     with Machine(tmp_path / "machine", binds) as machine:
         token = install(machine)
         # The new wheel must work with the old files, also on a server without a reservation.

@@ -127,7 +127,7 @@ def test_production(browser: Any, project: Path) -> None:
     node_port, port = free_ports(2)
     # Chromium resolves this name and treats it as secure, but to the servers it is any domain.
     origin = f"http://notes.localhost:{port}"
-    settings = block(GUIDE, "ini", "Run it in production")
+    settings = block(GUIDE, "ini", "With `nun-db serve`")
     variables = dict(re.findall(r"(\w+)=(.*)", settings)) | {"ACCOUNTS_ORIGIN": origin}
     variables["NUN_PWD"] = "a-long-password"
     serve = f"{PROGRAMS}/nun-db serve backend --bind 127.0.0.1"

@@ -107,7 +107,7 @@ def test_the_forms_and_the_mail_follow_the_rules_of_each_release(
     assert "<title>Sign in</title>" in ann.get(LOGIN).text
     page = page_of_release("first", 'name = "Q&A"\nstylesheet = "/forms.css"')
     assert "<title>Sign in · Q&amp;A</title>" in page
-    assert page.index("</style>") < page.index('href="/forms.css"')
+    assert page.index("/accounts/forms.css") < page.index('href="/forms.css"')
     ann.ask("ann@a.test")
     assert mail.outbox[0].subject == "Your sign-in code for Q&A"
     assert "sign in to Q&A" in mail.outbox[0].body
