@@ -1,42 +1,25 @@
+import { hasUnsentText, textForm } from "./form.js";
+import { button, element, find, noteItem, watchList } from "./parts.js";
+import { showFailure, showOutcome, showProblem } from "./parts.js";
 import { Accounts } from "/nuntwist-accounts.js";
 
 const accounts = new Accounts({ database: "app" });
 const { db } = accounts;
-const find = (selector) => document.querySelector(selector);
+db.onproblem = showProblem;
+db.onerror = showFailure; // This gets the failures of writes from before a reload.
 
-accounts.subscribe((email) => {
+// While the status is "loading", the page does not know yet who the user is.
+accounts.subscribe((email, { status }) => {
   find("#email").textContent = email;
-  find("#guest").hidden = Boolean(email);
-  find("#account").hidden = !email;
-  find("#delete").hidden = !email;
-  find("#sharing").hidden = !email;
+  find("#guest").hidden = status !== "guest";
+  for (const id of ["#account", "#sharing", "#delete"]) find(id).hidden = status !== "signed-in";
 });
 
 // The user changes when a guest signs in to an account that exists already.
 let stopWatching = [];
 db.onuser = (user) => {
   for (const stop of stopWatching) stop();
-  if (!user) return;
-  stopWatching = [
-    watchNotes(user, find("#notes")),
-    watchShared(user),
-    db.watch(`invitations/${user}/*`, (invitations) => {
-      find("#invited").replaceChildren(...[...invitations.values()].map(invitationItem));
-    }),
-  ];
-};
-
-// Why the page is not online. The client keeps trying, and clears the problem when it has connected.
-const PROBLEMS = {
-  unreachable: "The server cannot be reached. Trying again…",
-  busy: "The server is full at the moment. Trying again…",
-  rate_limited: "Too many visitors have come from your network. Trying again…",
-  unavailable: "The database is not available. Waiting for it…",
-  no_token: "The sign-in service is not available. Trying again…",
-  login_refused: "The server does not accept your login at the moment.",
-};
-db.onproblem = (problem) => {
-  find("#connection").textContent = PROBLEMS[problem] ?? "";
+  stopWatching = user ? [watchNotes(user, find("#notes")), watchShared(user), watchInvitations(user)] : [];
 };
 
 // Look for new invitations whenever the page connects.
@@ -44,15 +27,28 @@ db.onstatus = (status) => {
   if (status === "online") db.call("accept_invitations").catch(console.warn);
 };
 
-onSubmit("#add", (text) => db.ready.then(() => db.add(`notes/${db.user}/`, text)));
-onSubmit("#invite", (email) => db.call("invite", { email }));
+textForm(db, find("#add"), {
+  send: (text) => db.add(`notes/${db.user}/`, text),
+  textOf: ({ params }) => params.key?.startsWith("notes/") && params.value,
+});
+textForm(db, find("#invite"), {
+  send: (email) => db.call("invite", { email }),
+  textOf: ({ params }) => params.name === "invite" && params.args.email,
+});
+
+// Signing out erases what the browser has stored, including drafts and pending writes.
+find("#sign-out").addEventListener("click", (event) => {
+  if (!db.pending && !hasUnsentText()) return;
+  if (!confirm("Some of your changes are not saved yet. Sign out and discard them?")) event.preventDefault();
+});
 find("#delete").addEventListener("click", () => {
-  if (confirm("Delete your account and all your notes?")) showFailure(accounts.delete());
+  if (confirm("Delete your account and all your notes?")) showOutcome(accounts.delete());
 });
 
 function watchNotes(owner, list) {
-  return db.watch(`notes/${owner}/*`, { reverse: true, limit: 20 }, (notes) => {
-    list.replaceChildren(...[...notes.values()].map((text) => element("li", text)));
+  return watchList(db, `notes/${owner}/*`, { reverse: true }, list, ([key, text]) => {
+    const isMine = owner === db.user;
+    return noteItem(text, isMine && (() => db.remove(key)));
   });
 }
 
@@ -66,7 +62,7 @@ function watchShared(user) {
     clear();
     stopNotes = [...invitations.values()].map((invitation) => {
       const list = element("ul");
-      find("#shared").append(element("h2", `From ${invitation.from}`), list);
+      find("#shared").append(element("h2", {}, `From ${invitation.from}`), list);
       return watchNotes(invitation.owner, list);
     });
   });
@@ -76,31 +72,13 @@ function watchShared(user) {
   };
 }
 
+function watchInvitations(user) {
+  return db.watch(`invitations/${user}/*`, (invitations) => {
+    find("#invited").replaceChildren(...[...invitations.values()].map(invitationItem));
+  });
+}
+
 function invitationItem({ to }) {
-  const button = element("button", "Withdraw");
-  button.className = "quiet";
-  button.addEventListener("click", () => showFailure(db.call("withdraw", { email: to })));
-  return element("li", to, " ", button);
-}
-
-function element(name, ...children) {
-  const created = document.createElement(name);
-  created.append(...children);
-  return created;
-}
-
-function onSubmit(selector, send) {
-  const form = find(selector);
-  form.addEventListener("submit", (event) => {
-    event.preventDefault();
-    showFailure(send(form.elements.text.value));
-    form.reset();
-  });
-}
-
-function showFailure(request) {
-  find("#problem").textContent = "";
-  request.catch((error) => {
-    find("#problem").textContent = error.message;
-  });
+  const withdraw = () => confirm(`Stop sharing with ${to}?`) && showOutcome(db.call("withdraw", { email: to }));
+  return element("li", {}, to, " ", button("Withdraw", withdraw));
 }

@@ -1,27 +1,15 @@
-import { useProblem, useWatch } from "nuntwist/react";
-import { type SyntheticEvent, useState } from "react";
+import { useUser, useWatch } from "nuntwist/react";
 import { db } from "./db";
+import { ConnectionProblem, Failure, List, Note, useFailure, useLimit } from "./parts";
+import { TextForm } from "./TextForm";
 
 export function App() {
+  const { user } = useUser(db);
+  const [failure, showOutcome] = useFailure();
+  const list = useLimit();
   // A watch renders the component again after each change by any visitor.
-  const notes = useWatch(db, "notes/*", { order_by: "at", reverse: true, limit: 20 });
+  const notes = useWatch(db, "notes/*", { order_by: "at", reverse: true, limit: list.limit, keepPreviousData: true });
   const die = useWatch(db, "die");
-  const [text, setText] = useState("");
-  const [failure, setFailure] = useState<Error>();
-
-  // The page writes a note itself, and rules.toml checks it.
-  function addNote(event: SyntheticEvent) {
-    event.preventDefault();
-    setFailure(undefined);
-    db.add("notes/", { text }).catch(setFailure);
-    setText("");
-  }
-
-  // The node rolls the die, in functions.py.
-  function roll() {
-    setFailure(undefined);
-    db.call("roll", { sides: 6 }).catch(setFailure);
-  }
 
   return (
     <main>
@@ -35,46 +23,23 @@ export function App() {
         <output id="die" aria-label="The die">
           {die.data ?? "?"}
         </output>
-        <button onClick={roll}>Roll the die</button>
+        {/* The node rolls the die, in functions.py. */}
+        <button onClick={() => showOutcome(db.call("roll", { sides: 6 }))}>Roll the die</button>
       </div>
-      <form onSubmit={addNote}>
-        <input
-          aria-label="A new note"
-          placeholder="A new note"
-          maxLength={280}
-          required
-          value={text}
-          onChange={(event) => setText(event.target.value)}
-        />
-        <button>Add</button>
-      </form>
-      <p id="problem" role="alert">
-        {(failure ?? notes.error ?? die.error)?.message}
-      </p>
-      <ul>
-        {[...(notes.data ?? [])].map(([key, note]) => (
-          <li key={key}>{note.text}</li>
+      {/* The page writes a note itself, and rules.toml checks it. */}
+      <TextForm
+        label="A new note"
+        button="Add"
+        send={(text) => db.add("notes/", { text })}
+        textOf={({ params }) => params.value?.text}
+        showOutcome={showOutcome}
+      />
+      <Failure error={failure ?? notes.error ?? die.error} />
+      <List {...list}>
+        {[...(notes.data ?? [])].map(([key, { text, author }]) => (
+          <Note key={key} text={text} onDelete={author === user ? () => showOutcome(db.remove(key)) : undefined} />
         ))}
-      </ul>
+      </List>
     </main>
-  );
-}
-
-// Why the page is not online. The client keeps trying, and clears the problem when it has connected.
-const PROBLEMS = {
-  unreachable: "The server cannot be reached. Trying again…",
-  busy: "The server is full at the moment. Trying again…",
-  rate_limited: "Too many visitors have come from your network. Trying again…",
-  unavailable: "The database is not available. Waiting for it…",
-  no_token: "The sign-in service is not available. Trying again…",
-  login_refused: "The server does not accept your login at the moment.",
-};
-
-function ConnectionProblem() {
-  const problem = useProblem(db);
-  return (
-    <div id="connection" role="status">
-      {problem && PROBLEMS[problem]}
-    </div>
   );
 }

@@ -1,0 +1,90 @@
+// The parts of the page that do not depend on its data: messages, elements and a list.
+
+// Why the page is not online. The client keeps trying, and clears the problem when it has connected.
+const PROBLEMS = {
+  unreachable: "The server cannot be reached. Trying again…",
+  busy: "The server is full at the moment. Trying again…",
+  rate_limited: "Too many visitors have come from your network. Trying again…",
+  unavailable: "The database is not available. Waiting for it…",
+  no_token: "The sign-in service is not available. Trying again…",
+  login_refused: "The server does not accept your login at the moment.",
+};
+
+// Why a request has failed. The message of such an error is written for you, not for your users.
+const FAILURES = {
+  invalid: "That was not saved, because it is too long or not valid.",
+  too_large: "That was not saved, because it is too long or there is no room for it.",
+  forbidden: "You are not allowed to do that.",
+  unauthorized: "That was not saved, because you are no longer signed in.",
+  rate_limited: "That was too fast. Please try again in a moment.",
+  outcome_unknown: "That may not have been saved. Please check before you try again.",
+};
+
+export const find = (selector) => document.querySelector(selector);
+
+export function showProblem(problem) {
+  find("#connection").textContent = PROBLEMS[problem] ?? "";
+}
+
+function explain({ kind, message, data }) {
+  // These two are your own words: the `message` of a requirement, and that of `Refused`.
+  if (kind === "forbidden" && data.reason) return data.reason;
+  if (kind === "invalid" && !data.template) return message;
+  return FAILURES[kind] ?? "That did not work. Please try again.";
+}
+
+export function showFailure(error) {
+  console.warn(error);
+  // A write that stays stored has not failed. It is sent when its user is back.
+  if (!error.data?.stored) find("#problem").textContent = explain(error);
+}
+
+export function showOutcome(request) {
+  find("#problem").textContent = "";
+  request.catch(showFailure);
+}
+
+/** Create an element. A child that is a string becomes text, never markup. */
+export function element(name, properties, ...children) {
+  const created = Object.assign(document.createElement(name), properties);
+  created.append(...children);
+  return created;
+}
+
+export const button = (label, onclick) => element("button", { className: "quiet", onclick }, label);
+
+/** Create the item of a note. With `remove`, it has a button that deletes the note. */
+export function noteItem(text, remove) {
+  if (!remove) return element("li", {}, text);
+  const onclick = () => confirm(`Delete “${text}”?`) && showOutcome(remove());
+  return element("li", {}, text, element("button", { className: "delete", ariaLabel: "Delete", onclick }));
+}
+
+/** Show the first keys of a query in a list, with a button for more. Returns a function that stops it. */
+export function watchList(db, pattern, query, list, itemOf) {
+  let shown = 20;
+  let stopWatch = watch();
+  const more = button("Show older notes", () => {
+    shown += 100;
+    stopWatch();
+    stopWatch = watch();
+  });
+  more.hidden = true;
+  list.after(more);
+
+  function watch() {
+    // One extra key tells whether there are more. A live query has at most 1,000 keys.
+    const limit = Math.min(shown + 1, 1000);
+    // A watch calls its function with the result, and again after each change by any visitor.
+    return db.watch(pattern, { ...query, limit }, (result) => {
+      list.replaceChildren(...[...result].slice(0, shown).map(itemOf));
+      more.hidden = result.size <= shown;
+    });
+  }
+
+  return () => {
+    stopWatch();
+    list.replaceChildren();
+    more.remove();
+  };
+}
