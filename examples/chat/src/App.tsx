@@ -1,10 +1,10 @@
-import type { NuntwistError } from "nuntwist";
 import type { Accounts } from "nuntwist/accounts";
-import { useStatus, useUser, useWatch } from "nuntwist/react";
-import { useEffect, useState, useSyncExternalStore } from "react";
+import { useAccount, useStatus, useUser, useWatch } from "nuntwist/react";
+import { type SyntheticEvent, useEffect, useState } from "react";
 import type { Schema } from "../schema";
 import { accounts, db, deleteAccount, getToken } from "./db";
-import { Card, TextForm, useBrowser, useOnline } from "./parts";
+import { hasDrafts, replaceDrafts } from "./drafts";
+import { Card, explain, TextForm, useBrowser, useOnline } from "./parts";
 import { Room } from "./Room";
 import { Sidebar } from "./Sidebar";
 
@@ -37,7 +37,7 @@ function Chat({ name }: { name: string }) {
   );
 }
 
-const setName = (name: string) => void db.set(`users/${db.user}`, { name });
+const setName = (name: string) => db.set(`users/${db.user}`, { name });
 
 function Welcome() {
   // The gallery of the examples suggests a name.
@@ -45,7 +45,7 @@ function Welcome() {
   return (
     <Card title="Welcome to the team chat">
       {!getToken && <p>You need no password: this browser is your account.</p>}
-      <TextForm label="Your name" maxLength={30} defaultValue={suggested} onText={setName}>
+      <TextForm label="Your name" draft="users/" maxLength={30} initial={suggested} onText={setName}>
         <button className="primary">Continue</button>
       </TextForm>
       {accounts && <AccountLinks accounts={accounts} />}
@@ -53,13 +53,25 @@ function Welcome() {
   );
 }
 
+/** Signing out erases what the browser has stored, including drafts and pending writes. */
+function onSignOut(event: SyntheticEvent) {
+  if (!db.pending && !hasDrafts()) return;
+  if (!confirm("Some of your text is not sent yet. Sign out and discard it?")) event.preventDefault();
+}
+
 function AccountLinks({ accounts }: { accounts: Accounts<Schema> }) {
-  const email = useSyncExternalStore(accounts.subscribe, () => accounts.email);
-  if (email) {
-    return <p>Signed in as {email}. <a href="/accounts/sessions/">Your devices</a> · <a href="/accounts/logout/">Sign out</a></p>;
+  const { status, email } = useAccount(accounts);
+  if (status === "loading") return null;
+  if (status === "signed-in") {
+    return <p>Signed in as {email}. <a href="/accounts/sessions/">Your devices</a> · <a href="/accounts/logout/" onClick={onSignOut}>Sign out</a></p>;
   }
   const query = new URLSearchParams({ next: location.pathname + location.hash });
-  return <p>You are a guest. <a href={`/accounts/login/?${query}`}>Sign in</a> to have your rooms on every device.</p>;
+  return (
+    <p>
+      You are a guest. <a href={`/accounts/login/?${query}`}>Sign in</a> to use the chat on every device.
+      A new account keeps your rooms, but they do not move to an existing one.
+    </p>
+  );
 }
 
 function Account({ name }: { name: string }) {
@@ -69,11 +81,12 @@ function Account({ name }: { name: string }) {
     if (!confirm("Delete your account and all your messages? This cannot be undone.")) return;
     setIsDeleting(true);
     await deleteAccount().finally(() => setIsDeleting(false));
+    replaceDrafts({});
     location.hash = "";
   }
   return (
     <Card title="Your account">
-      <TextForm key={name} label="Your name" maxLength={30} defaultValue={name} onText={setName}>
+      <TextForm label="Your name" draft="users/" maxLength={30} initial={name} onText={setName}>
         <button className="primary">Rename</button>
       </TextForm>
       {accounts && <AccountLinks accounts={accounts} />}
@@ -82,12 +95,6 @@ function Account({ name }: { name: string }) {
       <a href="#">Back to your rooms</a>
     </Card>
   );
-}
-
-function explain({ kind, message, data }: Partial<NuntwistError>) {
-  if (kind === "rate_limited") return "That was too fast. Please try again in a moment.";
-  if (kind === "forbidden") return data.reason ?? "A change was not saved, because the rules do not allow it.";
-  return message;
 }
 
 /** Show the state of the connection, and each write that has failed. */

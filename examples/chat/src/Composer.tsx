@@ -1,38 +1,33 @@
 import { useWatch } from "nuntwist/react";
 import { type KeyboardEvent, useEffect, useState } from "react";
 import { db, idsOf } from "./db";
+import { useDraft } from "./drafts";
 import { ImageButton } from "./images";
 import { IconButton, Name, useOnline } from "./parts";
 
 const IDLE_MS = 5000;
 
 export function Composer({ room }: { room: string }) {
-  const [text, setText] = useState("");
-  useAnnounceTyping(room, text);
-  function onSend() {
-    if (!text.trim()) return;
-    setText("");
+  const { text = "", onText, send, isWaiting } = useDraft(`messages/${room}/`, (text) => {
     document.querySelector(".messages")?.scrollTo(0, 0); // The list scrolls from its end.
-    db.add(`messages/${room}/${db.user}/`, { text: text.trim() }).catch((error) => {
-      setText((newer) => newer || text);
-      throw error;
-    });
-  }
+    return db.add(`messages/${room}/${db.user}/`, { text });
+  });
+  useAnnounceTyping(room, text);
   return (
     <footer>
       <Typing room={room} />
       <div className="box">
-        <TextBox label="Message" text={text} onText={setText} onEnter={onSend} />
+        <TextBox label="Message" text={text} onText={onText} onEnter={send} readOnly={isWaiting} />
         <ImageButton room={room} />
-        <IconButton icon="send" label="Send" className="icon primary" disabled={!text.trim()} onClick={onSend} />
+        <IconButton icon="send" label="Send" className="icon primary" disabled={!text.trim()} onClick={send} />
       </div>
     </footer>
   );
 }
 
-type BoxProps = { label: string; text: string; onText(text: string): void; onEnter(): void; onEscape?(): void; autoFocus?: boolean };
+type BoxProps = { label: string; text: string; onText(text: string): void; onEnter(): void; onEscape?(): void; autoFocus?: boolean; readOnly: boolean };
 
-export function TextBox({ label, text, onText, onEnter, onEscape, autoFocus }: BoxProps) {
+export function TextBox({ label, text, onText, onEnter, onEscape, autoFocus, readOnly }: BoxProps) {
   function onKeyDown(event: KeyboardEvent) {
     if (event.key === "Escape") onEscape?.();
     if (event.key !== "Enter" || event.shiftKey || event.nativeEvent.isComposing) return;
@@ -40,7 +35,7 @@ export function TextBox({ label, text, onText, onEnter, onEscape, autoFocus }: B
     onEnter();
   }
   return (
-    <textarea aria-label={label} placeholder={label} rows={1} maxLength={2000} autoFocus={autoFocus}
+    <textarea aria-label={label} placeholder={label} rows={1} maxLength={2000} autoFocus={autoFocus} readOnly={readOnly}
       value={text} onChange={(event) => onText(event.target.value)} onKeyDown={onKeyDown}
       onFocus={autoFocus ? ({ target }) => target.setSelectionRange(text.length, text.length) : undefined} />
   );
@@ -48,7 +43,7 @@ export function TextBox({ label, text, onText, onEnter, onEscape, autoFocus }: B
 
 /** Set a key while the user types. It is ephemeral, so closing the tab also removes it. */
 function useAnnounceTyping(room: string, text: string) {
-  const [idleText, setIdleText] = useState("");
+  const [idleText, setIdleText] = useState(text); // A draft from an earlier visit is not typing.
   const isTyping = useOnline() && text !== "" && text !== idleText;
   useEffect(() => {
     const timer = setTimeout(setIdleText, IDLE_MS, text);

@@ -2,8 +2,10 @@ import { usePages, useWatch } from "nuntwist/react";
 import { useState } from "react";
 import { TextBox } from "./Composer";
 import { authorOf, db, idOf, type Message, type MessageKey } from "./db";
+import { useDraft } from "./drafts";
 import { Picture } from "./images";
-import { Avatar, IconButton, Name, useOnline } from "./parts";
+import { withLinks } from "./links";
+import { Avatar, IconButton, Name, Unsaved, useOnline } from "./parts";
 
 const PAGE_SIZE = 30;
 const GROUP_MS = 5 * 60 * 1000;
@@ -33,6 +35,8 @@ function History(props: Props) {
   // A cached page can be older than the cached live query, which would leave a gap between them.
   const older = fromCache || !latest.length ? [] : items.filter((item) => !data.has(item.key) && isBefore(item, latest[0]));
   const messages = [...older.reverse(), ...latest];
+  const composer = `messages/${props.room}/`;
+  const hasField = (name: string) => name === composer || messages.some(({ key }) => key === name);
   return (
     <>
       {error && <p className="hint">{error.message}</p>}
@@ -49,6 +53,7 @@ function History(props: Props) {
         const id: MessageKey = `messages/${props.room}/${authorOf(key)}/${idOf(key)}`;
         return <Row key={key} {...{ id, message, continues }} isPending={pending.has(key)} isModerator={props.isModerator} />;
       })}
+      <Unsaved field={composer} includes={(name) => name.startsWith(composer) && !hasField(name)} />
     </>
   );
 }
@@ -58,18 +63,26 @@ function timeOf(at: number) {
   return new Date(at).toLocaleString([], { timeStyle: "short", dateStyle: isToday ? undefined : "medium" });
 }
 
-const withLinks = (text: string) =>
-  text.split(/(https?:\/\/\S*[\w/])/).map((part, index) => (index % 2 ? <a key={index} href={part} target="_blank" rel="noreferrer">{part}</a> : part));
-
 type RowProps = { id: MessageKey; message: Message; continues: boolean; isPending: boolean; isModerator: boolean };
 
 function Row({ id, message, continues, isPending, isModerator }: RowProps) {
-  const [draft, setDraft] = useState<string>();
+  const { text: draft, onText, send, isWaiting } = useDraft(id, (text) => db.merge(id, { text, edited: true }));
+  // An edit that comes back after a refusal must not take the focus from the composer.
+  const [takesFocus, setTakesFocus] = useState(false);
   const author = authorOf(id);
   const isMine = author === db.user;
+  const isChanged = Boolean(draft?.trim()) && draft !== message.text;
+  function onEdit() {
+    setTakesFocus(true);
+    onText(message.text);
+  }
   function onSave() {
-    if (draft?.trim() && draft !== message.text) db.merge(id, { text: draft.trim(), edited: true });
-    setDraft(undefined);
+    setTakesFocus(false);
+    if (isChanged) send();
+    else onText(undefined);
+  }
+  function onCancel() {
+    if (!isChanged || confirm("Discard your edit?")) onText(undefined);
   }
   const onDelete = () => confirm("Delete this message?") && db.remove(id);
   return (
@@ -86,14 +99,14 @@ function Row({ id, message, continues, isPending, isModerator }: RowProps) {
         </div>
       ) : (
         <div className="body box">
-          <TextBox label="Edited message" text={draft} onText={setDraft} onEnter={onSave} onEscape={() => setDraft(undefined)} autoFocus />
-          <IconButton icon="close" label="Cancel" onClick={() => setDraft(undefined)} />
+          <TextBox label="Edited message" text={draft} onText={onText} onEnter={onSave} onEscape={onCancel} autoFocus={takesFocus} readOnly={isWaiting} />
+          <IconButton icon="close" label="Cancel" onClick={onCancel} />
           <IconButton icon="check" label="Save" className="icon primary" onClick={onSave} />
         </div>
       )}
       {draft === undefined && (isMine || isModerator) && (
         <div className="actions">
-          {isMine && <IconButton icon="edit" label="Edit" onClick={() => setDraft(message.text)} />}
+          {isMine && <IconButton icon="edit" label="Edit" onClick={onEdit} />}
           <IconButton icon="trash" label="Delete" onClick={onDelete} />
         </div>
       )}

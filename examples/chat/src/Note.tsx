@@ -5,7 +5,7 @@ import { useEffect, useRef, useState } from "react";
 import { yCollab, yUndoManagerKeymap } from "y-codemirror.next";
 import * as Y from "yjs";
 import { db } from "./db";
-import { hueOf, useMe, useName } from "./parts";
+import { explain, hueOf, useMe, useName } from "./parts";
 
 const CARET_COLOURS = ["#d6336c", "#d9480f", "#2b8a3e", "#0c8599", "#3b5bdb", "#9c36b5"];
 
@@ -57,7 +57,7 @@ export function Note({ room }: { room: string }) {
   }
   return (
     <>
-      {error && <p className="hint danger">{error.message}</p>}
+      {error && <p className="hint danger">{explain(error)}</p>}
       <div aria-live="assertive">
         {diverged && (
           <div className="choice">

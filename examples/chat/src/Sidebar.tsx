@@ -1,18 +1,22 @@
 import { useCall } from "nuntwist/react";
 import { createRoom, db } from "./db";
-import { Avatar, Icon, IconButton, link, Name, TextForm, Tile, useMe, useOnline } from "./parts";
+import { useDrafts } from "./drafts";
+import { Avatar, Icon, IconButton, link, Name, TextForm, Tile, Unsaved, useMe, useOnline } from "./parts";
 
 export function Sidebar({ current }: { current?: string }) {
   const me = useMe();
   const { data: rooms, error } = useCall(db, "my_rooms");
-  const onCreate = (name: string) => void createRoom(name).then((room) => { location.hash = link({ room }); });
+  const drafts = Object.entries(useDrafts());
+  const hasDraft = (room: string) => drafts.some(([name, text]) => text && name.startsWith(`messages/${room}/`));
+  const isOfFormerRoom = (name: string) => name.startsWith("messages/") && !rooms?.some(({ room }) => room === name.split("/")[1]);
+  const onCreate = (name: string) => createRoom(name).then((room) => { location.hash = link({ room }); });
   return (
     <nav>
       <header>
         <span className="logo"><Icon name="chat" /></span>
         <h1>Team chat</h1>
       </header>
-      <TextForm label="New room" maxLength={40} disabled={!useOnline()} onText={onCreate}>
+      <TextForm label="New room" draft="rooms/" maxLength={40} disabled={!useOnline()} onText={onCreate}>
         <IconButton icon="plus" label="Create the room" />
       </TextForm>
       <div className="rooms">
@@ -20,10 +24,11 @@ export function Sidebar({ current }: { current?: string }) {
         {rooms?.map(({ room, name, preview, unread, has_more }) => (
           <a key={room} className="entry" href={link({ room })} aria-current={room === current}>
             <Tile id={room} name={name} kind="room" />
-            <span className="grow"><b>{name}</b><small>{preview}</small></span>
+            <span className="grow"><b>{name}</b><small>{room !== current && hasDraft(room) ? "You have unsent text" : preview}</small></span>
             {unread > 0 && room !== current && <span className="badge" title="Unread messages">{unread}{has_more && "+"}</span>}
           </a>
         ))}
+        {rooms && <Unsaved includes={isOfFormerRoom} />}
       </div>
       <a className="entry" href={link({ view: "account" })}>
         <Avatar user={me} />

@@ -1,7 +1,9 @@
 // The hooks and the small components that several views use.
+import type { NuntwistError } from "nuntwist";
 import { useStatus, useUser, useWatch } from "nuntwist/react";
-import { type ComponentProps, type ReactNode, useSyncExternalStore } from "react";
+import { type ComponentProps, type ReactNode, type SyntheticEvent, useSyncExternalStore } from "react";
 import { db } from "./db";
+import { setDraft, swapDrafts, useDraft, useDrafts } from "./drafts";
 
 /** Read a value of the browser, and render again after the event that changes it. */
 export const useBrowser = <T,>(event: string, read: () => T) =>
@@ -30,6 +32,22 @@ export function useName(user: string) {
 }
 
 export const Name = ({ user }: { user: string }) => useName(user);
+
+const FAILURES: Record<string, string> = {
+  invalid: "A change was not saved, because it is too long or not valid.",
+  too_large: "A change was not saved, because it is too large or there is no room for it.",
+  forbidden: "A change was not saved, because you are not allowed to make it.",
+  unauthorized: "A change was not saved, because you are no longer signed in.",
+  rate_limited: "That was too fast. Please try again in a moment.",
+  outcome_unknown: "A change may not have been saved. Please check before you try again.",
+};
+
+/** Say why a request has failed. The node's own messages are written for developers. */
+export function explain({ kind, message, data }: Partial<NuntwistError>) {
+  if (!kind) return message;
+  if (kind === "forbidden" && data.reason) return data.reason;
+  return FAILURES[kind] ?? "That did not work. Please try again.";
+}
 
 export const hueOf = (id: string) => [...id].reduce((hue, letter) => (hue * 31 + letter.charCodeAt(0)) % 360, 0);
 
@@ -72,14 +90,38 @@ export const IconLink = ({ icon, label, ...rest }: { icon: IconName; label: stri
   </a>
 );
 
-/** A form with one line of text. Its children are its buttons. */
-export function TextForm({ label, onText, children, ...input }: { label: string; onText: (text: string) => void } & ComponentProps<"input">) {
+type FormProps = { label: string; draft: string; initial?: string; onText: (text: string) => Promise<unknown> };
+
+/** A form with one line of text, which is kept under the name `draft`. Its children are its buttons. */
+export function TextForm({ label, draft, initial = "", onText: write, children, ...input }: FormProps & ComponentProps<"input">) {
+  const { text = initial, onText, send, isWaiting } = useDraft(draft, write);
+  function onSubmit(event: SyntheticEvent) {
+    event.preventDefault();
+    onText(text); // The user may have accepted the initial text.
+    send();
+  }
   return (
-    <form className="row" action={(fields) => onText(String(fields.get("text")).trim())}>
-      <input name="text" aria-label={label} placeholder={label} required pattern=".*\S.*" autoComplete="off" {...input} />
-      {children}
-    </form>
+    <>
+      <form className="row" onSubmit={onSubmit}>
+        <input aria-label={label} placeholder={label} required pattern=".*\S.*" autoComplete="off"
+          readOnly={isWaiting} value={text} onChange={(event) => onText(event.target.value)} {...input} />
+        {children}
+      </form>
+      <Unsaved field={draft} includes={(name) => name.startsWith(`${draft}unsaved/`)} />
+    </>
   );
+}
+
+/** Show the drafts that no field shows. With `field`, the user can move each into that field. */
+export function Unsaved({ field, includes }: { field?: string; includes: (name: string) => boolean }) {
+  const drafts = Object.entries(useDrafts()).filter(([name, text]) => text && includes(name));
+  return drafts.map(([name, text]) => (
+    <div key={name} className="unsaved row">
+      <span className="text"><b className="danger">Not saved:</b> {text}</span>
+      {field && <button className="plain" onClick={() => swapDrafts(name, field)}>Edit</button>}
+      <button className="plain danger" onClick={() => confirm("Discard this text?") && setDraft(name, undefined)}>Discard</button>
+    </div>
+  ));
 }
 
 /** A view that consists of one card. */
