@@ -1,5 +1,6 @@
 import { connect } from "/nuntwist.js";
 import { rememberName } from "../pages/name.js";
+import { giveBack, report, sendText } from "../pages/refusals.js";
 
 const db = connect({ database: "boards" });
 const $ = (selector) => document.querySelector(selector);
@@ -17,12 +18,11 @@ db.onstatus = (status) => {
   }[status] ?? "Connecting…";
 };
 
-let alertTimer;
-function report(error) {
-  $("[role=alert]").textContent = error.message;
-  clearTimeout(alertTimer);
-  alertTimer = setTimeout(() => { $("[role=alert]").textContent = ""; }, 6000);
-}
+// This gets the failures of writes from before a reload.
+db.onerror = (error, { params }) => {
+  giveBack($("#board form").text, params.value?.text);
+  report(error);
+};
 
 /** Create an element. A child that is a string becomes text, never markup. */
 function element(tag, properties, ...children) {
@@ -32,7 +32,8 @@ function element(tag, properties, ...children) {
 }
 
 function button(label, write, className = "plain danger") {
-  const onclick = () => write().catch(report);
+  // The second click of a double click would hit the row that has moved up.
+  const onclick = ({ detail }) => detail < 2 && write().catch(report);
   return element("button", { className, onclick }, label);
 }
 
@@ -43,14 +44,7 @@ function showView(id, submit) {
   if (!submit) return;
   $(`#${id} form`).onsubmit = (event) => {
     event.preventDefault();
-    const field = event.target.text;
-    const text = field.value.trim();
-    field.value = "";
-    if (!text) return;
-    submit(text).catch((error) => {
-      field.value ||= text;
-      report(error);
-    });
+    sendText(db, event.target.text, submit);
   };
 }
 

@@ -1,6 +1,6 @@
 // The service worker of board.html. It caches the page's files, so that the page loads without a
 // network. The JavaScript client stores the data itself, with `persist: true`.
-const FILES = ["board.html", "style.css", "drag.js", "name.js", "/nuntwist.js", "/nuntwist-cache.js"];
+const FILES = ["board.html", "style.css", "drag.js", "name.js", "refusals.js", "/nuntwist.js", "/nuntwist-cache.js"];
 const PATIENCE_MS = 3000;
 
 addEventListener("install", (event) => event.waitUntil(caches.open("board").then((cache) => cache.addAll(FILES))));

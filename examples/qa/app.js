@@ -1,5 +1,6 @@
 import { connect } from "/nuntwist.js";
 import { rememberName } from "../pages/name.js";
+import { giveBack, report, sendText } from "../pages/refusals.js";
 
 const $ = (selector, inside = document) => inside.querySelector(selector);
 
@@ -46,30 +47,19 @@ function showStatus() {
 db.onstatus = showStatus;
 db.onproblem = showStatus;
 
-let alertTimer;
-function report(error) {
-  const seconds = Math.ceil(error.data?.retry_after_ms / 1000);
-  $("[role=alert]").textContent = seconds ? `Please wait ${seconds} seconds.` : error.message;
-  clearTimeout(alertTimer);
-  alertTimer = setTimeout(() => { $("[role=alert]").textContent = ""; }, 6000);
-}
-
-$("#ask").onsubmit = async (event) => {
+$("#ask").onsubmit = (event) => {
   event.preventDefault();
-  const field = event.target.text;
-  const text = field.value.trim();
-  field.value = "";
-  try {
-    if (text) await db.add("questions/", { text });
-  } catch (error) {
-    field.value ||= text;
-    report(error);
-  }
+  sendText(db, event.target.text, (text) => db.add("questions/", { text }));
+};
+// This gets the failures of writes from before a reload.
+db.onerror = (error, { params }) => {
+  giveBack($("#ask").text, params.value?.text);
+  report(error);
 };
 
 await db.ready;
-const isModerator = db.roles.includes("moderator");
-$("#moderator").hidden = !isModerator;
+const isModerator = () => db.roles.includes("moderator");
+$("#moderator").hidden = !isModerator();
 
 /** Create the element of a question, and watch whether this user has voted for it. */
 function newRow(key) {
@@ -96,7 +86,8 @@ function newRow(key) {
     event.preventDefault();
     db.merge(key, { text: form.text.value.trim() }).then(() => setEditing(false), report);
   };
-  $(".remove", item).onclick = () => db.remove(key).catch(report);
+  // The second click of a double click would hit the question that has moved up.
+  $(".remove", item).onclick = ({ detail }) => detail < 2 && db.remove(key).catch(report);
   return { item, unwatch };
 }
 
@@ -118,7 +109,7 @@ function showQuestions(questions) {
     $(".vote span", item).textContent = votes;
     $(".about", item).textContent = isMine ? `${time} · yours` : time;
     // Hiding the buttons is only cosmetic; the rules enforce who may edit and remove.
-    const mayChange = isMine || isModerator;
+    const mayChange = isMine || isModerator();
     $(".edit", item).hidden = !mayChange;
     $(".remove", item).hidden = !mayChange;
     const there = $("#questions").children[place] ?? null;
@@ -140,6 +131,11 @@ for (const button of orders) {
   };
 }
 orders[0].click();
+// Until the login, the roles are those of the last visit.
+db.onuser = () => {
+  $("#moderator").hidden = !isModerator();
+  $("nav [aria-pressed=true]").click();
+};
 db.watch("questions/*", { count: true }, (count) => {
   $("#count").textContent = count === 1 ? "1 question" : `${count} questions`;
 });

@@ -28,7 +28,7 @@ def node(any_browser: Browser, tmp_path: Path) -> Iterator[Process]:
     public.mkdir()
     (public / "board.html").write_text(BOARD + RESPONSE_PROMPT)
     # The tutorial's page has no service worker to cache its files, so use the example's.
-    for name in ("board-worker.js", "style.css", "drag.js", "name.js"):
+    for name in ("board-worker.js", "style.css", "drag.js", "name.js", "refusals.js"):
         shutil.copy(ROOT / "examples/pages" / name, public)
     variables = {"NUN_HTTP_ADDR": f"127.0.0.1:{free_ports(1)[0]}", "NUN_PUBLIC_DIR": str(public)}
     with Process(tmp_path / "node", variables=variables) as node:
