@@ -7,6 +7,7 @@ later runs share them. Tests must not change anything there.
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import shutil
 import subprocess
@@ -16,6 +17,7 @@ import pytest
 
 from nuntwist.cli.app.pack import PACKAGE_FILE, npm_package
 from tests.support.documents import ROOT
+from tests.support.processes.command_line import nun_db
 
 WEB = ROOT / "nuntwist" / "web"
 BUILT = shutil.ignore_patterns("node_modules", "dist")
@@ -69,3 +71,16 @@ def add_nuntwist(project: Path) -> str:
     run(project, "tar", "-xzf", PACKAGE_FILE)
     (project / "package").rename(project / "node_modules" / "nuntwist")
     return PACKAGE_FILE
+
+
+def build_react_template(project: Path, *options: str) -> None:
+    """Write the React template into a folder, install its packages, and build it."""
+    assert nun_db("init", "--template", "react", *options, str(project)).returncode == 0
+    manifest = json.loads((project / "package.json").read_text())
+    wanted = manifest["dependencies"] | manifest["devDependencies"]
+    link_packages(project)
+    run(project, "tar", "-xzf", wanted.pop("nuntwist").removeprefix("file:"))
+    (project / "package").rename(project / "node_modules" / "nuntwist")
+    tested = json.loads((ROOT / "package.json").read_text())["devDependencies"]
+    assert wanted.items() <= tested.items()
+    run(project, "npm", "run", "build")

@@ -26,7 +26,7 @@ from tests.support.browsers.notes import (
     submit,
 )
 from tests.support.documents import ROOT
-from tests.support.npm import WEB, add_nuntwist, install, link_packages, run
+from tests.support.npm import WEB, add_nuntwist, build_react_template, install, link_packages, run
 from tests.support.processes.command_line import nun_db, url
 from tests.support.processes.dev import Dev
 from tests.support.processes.harness import Process
@@ -56,22 +56,9 @@ def test_the_package_has_the_files_that_npm_would_pack(tmp_path: Path) -> None:
         assert set(archive.getnames()) == {f"package/{entry['path']}" for entry in packed["files"]}
 
 
-def build(project: Path, *options: str) -> None:
-    """Write the template into a folder, install its packages, and build it."""
-    assert nun_db("init", "--template", "react", *options, str(project)).returncode == 0
-    manifest = json.loads((project / "package.json").read_text())
-    wanted = manifest["dependencies"] | manifest["devDependencies"]
-    link_packages(project)
-    run(project, "tar", "-xzf", wanted.pop("nuntwist").removeprefix("file:"))
-    (project / "package").rename(project / "node_modules" / "nuntwist")
-    tested = json.loads((ROOT / "package.json").read_text())["devDependencies"]
-    assert wanted.items() <= tested.items()
-    run(project, "npm", "run", "build")
-
-
 def test_the_template_compiles_and_runs(browser: Any, tmp_path: Path) -> None:
     project = tmp_path / "project"
-    build(project)
+    build_react_template(project)
     with Process(tmp_path, "--app", str(project)) as node, browser.new_context() as context:
         create_with_rules(node, "app", (project / "rules.toml").read_text())
         writer = context.new_page()
@@ -122,7 +109,7 @@ def vite_url(dev: Dev) -> str:
 
 def test_the_template_with_accounts_runs_on_vite(browser: Any, tmp_path: Path) -> None:
     project = tmp_path / "project"
-    build(project, "--accounts")
+    build_react_template(project, "--accounts")
     with Dev(project) as dev:
         vite = vite_url(dev)
         with guest_page(browser, vite) as ann, guest_page(browser, vite) as ben:

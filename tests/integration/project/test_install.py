@@ -210,7 +210,7 @@ def test_two_open_pages_follow_the_development_of_a_new_application(
         add("too long")
         dev.wait_for(r"Refused set notes/.*\[rule notes/\{id\}\]")
         expect(ann.locator("#problem")).not_to_be_empty()
-        dev.edit("rules.toml", "maxLength = 5", "maxLength = ?", prints=r"rules.toml.*line 19")
+        dev.edit("rules.toml", "maxLength = 5", "maxLength = ?", prints=r"rules.toml.*line 20")
         add("short")
         expect(ben.locator("li")).to_have_text(["short", "the first note"])
         dev.edit("rules.toml", "maxLength = ?", "maxLength = 99", prints="Reloaded rules.toml")

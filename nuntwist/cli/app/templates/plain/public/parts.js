@@ -27,7 +27,7 @@ export function showProblem(problem) {
 }
 
 function explain({ kind, message, data }) {
-  // These two are your own words: the `message` of a requirement, and that of `Refused`.
+  // These two are your own words: the `message` of a requirement, and that of `Refused(reason)`.
   if (kind === "forbidden" && data.reason) return data.reason;
   if (kind === "invalid" && !data.template) return message;
   return FAILURES[kind] ?? "That did not work. Please try again.";
@@ -75,7 +75,6 @@ export function watchList(db, pattern, query, list, itemOf) {
   function watch() {
     // One extra key tells whether there are more. A live query has at most 1,000 keys.
     const limit = Math.min(shown + 1, 1000);
-    // A watch calls its function with the result, and again after each change by any visitor.
     return db.watch(pattern, { ...query, limit }, (result) => {
       list.replaceChildren(...[...result].slice(0, shown).map(itemOf));
       more.hidden = result.size <= shown;

@@ -34,7 +34,7 @@ export function ConnectionProblem() {
 }
 
 function explain({ kind, message, data }: NuntwistError) {
-  // These two are your own words: the `message` of a requirement, and that of `Refused`.
+  // These two are your own words: the `message` of a requirement, and that of `Refused(reason)`.
   if (kind === "forbidden" && data.reason) return data.reason;
   if (kind === "invalid" && !data.template) return message;
   return FAILURES[kind] ?? "That did not work. Please try again.";
