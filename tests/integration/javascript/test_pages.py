@@ -251,6 +251,18 @@ def test_the_chat_of_the_offline_guide_keeps_its_messages_when_reloaded_offline(
 # -- examples --------------------------------------------------------------------------------------
 
 
+def test_the_board_gives_a_refused_card_back(browser: Any, node: Process) -> None:
+    page = open_page(browser, node, "board.html")
+    field = page.get_by_label("A new card")
+    text = "x" * 300
+    field.evaluate(
+        "(field, text) => { field.value = text; field.removeAttribute('maxlength') }", text
+    )
+    field.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("That was not saved")
+    expect(field).to_have_value(text)
+
+
 def test_the_pandas_example_shows_statistics_of_page_visits(browser: Any, node: Process) -> None:
     one = open_page(browser, node, "analysis.html")
     expect(one.get_by_role("status")).to_contain_text("Start the analysis")

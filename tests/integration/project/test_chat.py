@@ -21,6 +21,7 @@ from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.network import serving
+from tests.support.browsers.notes import printed_codes, sign_in
 from tests.support.browsers.stored import wait_until_stored
 from tests.support.browsers.webdriver import Browser
 from tests.support.browsers.webdriver import any_browser as any_browser  # a fixture
@@ -29,6 +30,7 @@ from tests.support.documents import ROOT, block
 from tests.support.memory_nodes.providers import jwk, token
 from tests.support.npm import BUILT, WEB, install, run
 from tests.support.processes.command_line import nun_db
+from tests.support.processes.dev import Dev
 from tests.support.processes.fault_proxy import FaultProxy
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
 from tests.support.processes.wire import create_with_rules
@@ -374,6 +376,117 @@ def test_the_chat_explains_refused_writes(public: Path, browser: Any, tmp_path: 
         expect(page.get_by_role("alert")).to_contain_text("A change was not saved")
 
 
+def open_new_room(browser: Any, url: str) -> Page:
+    """Open a page that may have unhandled rejections, as the chat reports refused writes."""
+    page = browser.new_page()
+    page.set_default_timeout(SECONDS * 1000)
+    page.goto(f"{url}/chat/public/#room=launch&code=welcome")
+    join(page, "Ann")
+    submit(page, "New room", "Design")
+    expect(page.get_by_role("heading", name="Design")).to_be_visible()
+    return page
+
+
+def test_drafts_outlast_a_change_of_room_a_reload_and_a_removal(
+    public: Path, browser: Any, tmp_path: Path
+) -> None:
+    with (
+        started(tmp_path, public) as (port, db),
+        open_new_room(browser, f"http://127.0.0.1:{port}") as page,
+    ):
+        room = page.url.partition("room=")[2]
+        composer = page.get_by_label("Message", exact=True)
+        composer.fill("Helo")
+        page.get_by_role("button", name="Send", exact=True).dblclick()
+        act_on(message(page, "Helo"), "Edit")
+        page.get_by_label("Edited message").fill("Hello")
+        composer.fill("Half a thought")
+        follow(page, "Launch")
+        expect(composer).to_have_value("")
+        page.reload()
+        follow(page, "You have unsent text")
+        expect(composer).to_have_value("Half a thought")
+        expect(page.get_by_label("Edited message")).to_have_value("Hello")
+
+        assert db.count(f"messages/{room}/*") == 1
+        db.remove_matching(f"messages/{room}/*")
+        expect(page.get_by_role("log").get_by_text("Not saved: Hello")).to_be_visible()
+        db.remove_matching(f"members/{room}/*")
+        rooms = page.get_by_role("navigation")
+        expect(rooms.get_by_text("Not saved: Half a thought")).to_be_visible()
+
+
+def test_refused_texts_come_back_and_overwrite_nothing(
+    public: Path, browser: Any, tmp_path: Path
+) -> None:
+    rules = RULES.replace("maxLength = 2000", "pattern = '^[^#]*$'").replace("= 40,", "= 20,")
+    with (
+        started(tmp_path, public, rules) as (port, _),
+        closing(FaultProxy(port)) as network,
+        open_new_room(browser, network.url) as page,
+    ):
+        composer = page.get_by_label("Message", exact=True)
+        submit(page, "New room", "A name that is far too long")
+        expect(page.get_by_role("alert")).to_contain_text("A change was not saved")
+        expect(page.get_by_label("New room")).to_have_value("A name that is far too long")
+        submit(page, "Message", "Hi")
+        act_on(message(page, "Hi"), "Edit")
+        submit(page, "Edited message", "Hi #there")
+        expect(page.get_by_role("alert")).to_contain_text("too long or not valid")
+        expect(page.get_by_label("Edited message")).to_have_value("Hi #there")
+
+        page.evaluate("navigator.serviceWorker.ready.then(() => {})")
+        network.switch("refuses")
+        submit(page, "Message", "#refused")
+        wait_until_stored(page, "outbox", "#refused")
+        page.reload()
+        composer.fill("Newer")
+        network.switch("open")
+        expect(page.get_by_text("Not saved: #refused")).to_be_visible()
+        expect(composer).to_have_value("Newer")
+        click(page.locator(".unsaved"), "Edit")
+        expect(composer).to_have_value("#refused")
+        expect(page.get_by_text("Not saved: Newer")).to_be_visible()
+
+
+LINKS = {
+    "https://en.wikipedia.org/wiki/Python_(language)": [
+        "https://en.wikipedia.org/wiki/Python_(language)"
+    ],
+    "(see https://example.com/a_(b)).": ["https://example.com/a_(b)"],
+    "(https://example.com/a)(https://example.com/b)": [
+        "https://example.com/a",
+        "https://example.com/b",
+    ],
+    "[text](https://example.com/a), or": ["https://example.com/a"],
+    'Is it "https://example.com/a?b[]=c=="?': ["https://example.com/a?b[]=c=="],
+    "<https://example.com/a-> 'https://example.com/b_'": [
+        "https://example.com/a-",
+        "https://example.com/b_",
+    ],
+    "https://example.com/café... HTTP://[::1]:80/!": [
+        "https://example.com/café",
+        "HTTP://[::1]:80/",
+    ],
+    "https://example.com/東京。次": ["https://example.com/東京"],
+    "It begins with https://.": [],
+}
+
+
+def test_a_link_keeps_its_brackets_but_not_the_punctuation_around_it(
+    public: Path, browser: Any, tmp_path: Path
+) -> None:
+    with (
+        started(tmp_path, public) as (port, _),
+        open_new_room(browser, f"http://127.0.0.1:{port}") as page,
+    ):
+        for text, links in LINKS.items():
+            submit(page, "Message", text)
+            shown = page.locator("article .text").last
+            expect(shown).to_have_text(text)
+            assert shown.get_by_role("link").all_inner_texts() == links
+
+
 def test_a_user_of_an_identity_provider_shares_and_deletes_an_account_across_devices(
     public: Path, open_page: Open, tmp_path: Path
 ) -> None:
@@ -401,6 +514,34 @@ def test_a_user_of_an_identity_provider_shares_and_deletes_an_account_across_dev
             wait_until(lambda: all(user not in key for key in db.query("*")), "her keys to go")
             submit(laptop, "Your name", "Anna")
             expect(phone.get_by_role("link", name="Your account")).to_contain_text("Anna")
+
+
+def test_with_accounts_a_sign_out_asks_before_it_discards_a_draft(
+    public: Path, browser: Any, tmp_path: Path
+) -> None:
+    project = tmp_path / "chat"
+    shutil.copytree(
+        EXAMPLES / "chat", project, ignore=shutil.ignore_patterns("node_modules", "vite.*")
+    )
+    (project / "rules.toml").write_text(re.sub("anonymous = .*", "[auth.accounts]", RULES))
+    build = ("npx", "vite", "build", "--emptyOutDir", f"--outDir={project / 'public'}")
+    run(public / "chat", *build, VITE_ACCOUNTS="on")
+    with Dev(project, options=["--db=chat"]) as dev, browser.new_page() as page:
+        page.set_default_timeout(SECONDS * 1000)
+        page.goto(dev.url)
+        # The forms of the accounts server must load although the service worker is in control.
+        page.evaluate("navigator.serviceWorker.ready.then(() => {})")
+        page.reload()
+        page.get_by_label("Your name").fill("Ann")
+        sign_in(page, "ann@example.com", printed_codes(dev))
+        expect(page.get_by_label("Your name")).to_have_value("Ann")
+        page.once("dialog", lambda dialog: dialog.dismiss())
+        follow(page, "Sign out")
+        page.once("dialog", lambda dialog: dialog.accept())
+        follow(page, "Sign out")
+        click(page, "Sign Out")
+        expect(page.get_by_text("You are a guest.")).to_be_visible()
+        expect(page.get_by_label("Your name")).to_have_value("")
 
 
 def test_images_are_uploaded_shown_and_deleted_in_the_frames_of_the_gallery(
