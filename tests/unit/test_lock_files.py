@@ -15,10 +15,10 @@ from nuntwist import __version__
 from tests.support.documents import ROOT
 
 EXAMPLES = sorted(path.parent for path in ROOT.glob("examples/*/package.json"))
-NEXTJS = ROOT / "tests/integration/javascript/nextjs"
+OF_TESTS = sorted(path.parent for path in ROOT.glob("tests/integration/javascript/*/package.json"))
 OWN_PACKAGE = "node_modules/nuntwist"
 projects = pytest.mark.parametrize(
-    "project", [ROOT, NEXTJS, *EXAMPLES], ids=lambda project: str(project.relative_to(ROOT))
+    "project", [ROOT, *OF_TESTS, *EXAMPLES], ids=lambda project: str(project.relative_to(ROOT))
 )
 
 
