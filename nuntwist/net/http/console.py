@@ -28,6 +28,13 @@ _CONSOLE_POLICY: Final = (
     b" base-uri 'none'; form-action 'none'; frame-ancestors 'none';"
     b" require-trusted-types-for 'script'; trusted-types 'none'"
 )
+_DOCUMENT_HEADERS: Final = (
+    # Pages in the public directory have the same origin as the console. Prevent them from getting a
+    # reference to the console's browser window, through which they could read it.
+    (b"Cross-Origin-Opener-Policy", b"noopener-allow-popups"),
+    (b"Content-Security-Policy", _CONSOLE_POLICY),
+)
+"""The headers that apply to a document. A browser ignores them on its scripts and style sheets."""
 
 
 @functools.cache
@@ -50,16 +57,15 @@ def console_response(path: bytes) -> tuple[bytes, Headers]:
     """Return the body and the headers of one of :func:`console_paths`."""
     name = "console/index.html" if path == CONSOLE else path.decode().removeprefix("/")
     body = files("nuntwist.web").joinpath(name).read_bytes()
-    headers = (
-        (b"Content-Type", _CONSOLE_TYPES[PurePosixPath(name).suffix]),
+    suffix = PurePosixPath(name).suffix
+    headers: Headers = (
+        (b"Content-Type", _CONSOLE_TYPES[suffix]),
         # The page holds the admin's password, so it must not stay in the back/forward cache.
         (b"Cache-Control", b"no-store"),
         (b"X-Content-Type-Options", b"nosniff"),
         (b"Referrer-Policy", b"no-referrer"),
         (b"Cross-Origin-Resource-Policy", b"same-origin"),
-        # Pages in the public directory have the same origin as the console. Prevent them from
-        # getting a reference to the console's browser window, through which they could read it.
-        (b"Cross-Origin-Opener-Policy", b"noopener-allow-popups"),
-        (b"Content-Security-Policy", _CONSOLE_POLICY),
     )
-    return body, headers
+    if suffix in (".js", ".css"):
+        return body, headers
+    return body, (*headers, *_DOCUMENT_HEADERS)

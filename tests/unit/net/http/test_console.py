@@ -24,6 +24,12 @@ def test_the_policy_allows_only_the_node() -> None:
     )
 
 
+def test_each_file_that_can_be_a_document_has_the_policy() -> None:
+    for path in console_paths():
+        has_policy = b"Content-Security-Policy" in dict(console_response(path)[1])
+        assert has_policy != path.endswith((b".js", b".css"))
+
+
 def test_the_page_names_only_files_that_are_served() -> None:
     named = {b"/" + path for path in re.findall(rb'(?:src|href)="([^"]*)"', BODY)}
     assert named
