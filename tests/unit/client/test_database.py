@@ -15,6 +15,7 @@ from nuntwist import client
 from nuntwist.client import REMOVE, Versioned, admin, database, requests, twisted
 from nuntwist.client.asyncio import _WebSocket
 from nuntwist.client.settings import websocket_url
+from nuntwist.database.database import RESERVED_NAMES
 from nuntwist.errors import ErrorKind
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.json_node import node
@@ -224,6 +225,16 @@ def test_a_refused_login_is_raised_by_connect(node: MemoryNode) -> None:
         MemoryDatabase(node, token=None, get_token=lambda: "wrong")
     with pytest.raises(client.NotFound):
         MemoryDatabase(node, "other")
+
+
+@pytest.mark.parametrize("name", sorted(name.decode() for name in RESERVED_NAMES))
+def test_a_user_with_a_reserved_name_changes_no_permissions(node: MemoryNode, name: str) -> None:
+    boss = memory_admin(node)
+    boss.create_database("shop", "secret")
+    with pytest.raises(client.Invalid, match="no user can be called"):
+        boss.create_user("shop", name, "hers", "r a")
+    # A permission list would forbid this write.
+    MemoryDatabase(node, "shop", token="secret").set("b", 1)
 
 
 def test_an_admin_manages_databases_and_users(node: MemoryNode) -> None:
