@@ -1,9 +1,22 @@
 // The shell of the console: it signs in, draws the navigation, and shows the view that the URL
 // names.
 
-import { fill, h, icon } from "./ui/dom.js";
+import { outdatedNotice } from "./banner.js";
+import { fill, h, icon, update } from "./ui/dom.js";
+import { ignoreDoubleClicks } from "./ui/double-click.js";
+import { setOutdated } from "./ui/outdated.js";
 import { brand, signIn } from "./sign-in.js";
-import { button, empty, explain, heading, isCancelled, notice, repeat, toasts } from "./ui/ui.js";
+import {
+  button,
+  confirmDiscard,
+  empty,
+  explain,
+  heading,
+  isCancelled,
+  repeat,
+  toasts,
+} from "./ui/ui.js";
+import { drafts, hasUnsaved } from "./ui/unsaved.js";
 import { VIEWS } from "./views.js";
 
 /** @import { Database } from "../nuntwist.js" */
@@ -11,6 +24,8 @@ import { VIEWS } from "./views.js";
 /** @import { View } from "./views.js" */
 
 const REFRESH_MS = 5_000;
+/** A node that takes longer than this to respond to a refresh counts as not responding. */
+const SILENCE_MS = 5_000;
 const THEME = "nuntwist console theme";
 
 /** Apply the saved light or dark theme, or switch to the other theme and save that choice.
@@ -36,6 +51,12 @@ class Shell {
   #db;
   /** @type {{view: View, life: AbortController, update?: Function} | undefined} */
   #shown;
+  /** Whether the user is being asked whether to leave the view. */
+  #isAsking = false;
+  /** Whether the last refresh is overdue. */
+  #isSilent = false;
+  /** When the view was last known to be current, in seconds since 1970. */
+  #currentAt = Date.now() / 1000;
   #main = h("main", { tabindex: -1 });
   #nav = h("nav", { "aria-label": "Views" });
   #status = h("span", { class: "connection", role: "status" });
@@ -59,7 +80,16 @@ class Shell {
       this.#leave();
       this.#db?.close();
       session.admin.close();
+      setOutdated(false);
       onEnd(reason);
+    };
+    const signOut = async () => {
+      const rules = drafts.size
+        ? `Your changes to the rules of ${[...drafts.keys()].join(", ")}`
+        : undefined;
+      if ((rules || hasUnsaved(document.body)) && !(await confirmDiscard(rules))) return;
+      drafts.clear();
+      end();
     };
     const quiet = /** @type {const} */ ({ kind: "quiet", hideLabel: true });
     const skip = button("Skip to the content", () => this.#main.focus());
@@ -75,8 +105,12 @@ class Shell {
         "div",
         { class: "account" },
         this.#status,
-        button("Switch between light and dark", () => setTheme(true), { icon: "theme", ...quiet }),
-        button("Sign out", () => end(), { icon: "leave", ...quiet }),
+        button("Switch between light and dark", () => setTheme(true), {
+          icon: "theme",
+          isRepeatable: true,
+          ...quiet,
+        }),
+        button("Sign out", signOut, { icon: "leave", ...quiet }),
       ),
     );
     fill(root, h("div", { class: "shell" }, sidebar, this.#main));
@@ -84,14 +118,46 @@ class Shell {
       status === "refused" ? end("The node no longer accepts this password.") : this.#showStatus();
     session.onrefresh = () => {
       this.#showDatabases();
-      if (!session.databases.some(({ name }) => name === this.#database)) this.#showMissing();
+      if (!session.has(this.#database)) this.#showMissing();
       else if (!this.#shown) this.#route();
+      this.#showStatus();
     };
-    addEventListener("hashchange", () => this.#route(), { signal });
+    addEventListener("hashchange", (event) => this.#navigate(event.oldURL), { signal });
     this.#route();
     this.#showStatus();
+    repeat(REFRESH_MS, signal, () => this.#refresh());
+  }
+
+  /** Refresh the session. This also detects a hung node, whose connections stay open. */
+  async #refresh() {
+    const timer = setTimeout(() => {
+      this.#isSilent = true;
+      this.#showStatus();
+    }, SILENCE_MS);
     // Ignore errors: the old list stays, and the status already shows a lost connection.
-    repeat(REFRESH_MS, signal, () => session.refresh().catch(() => {}));
+    await this.#session.refresh().catch(() => {});
+    clearTimeout(timer);
+    this.#isSilent = false;
+    this.#showStatus();
+  }
+
+  /** Show the view of a new URL, unless the user wants to keep typed text.
+   * @param {string} former the URL before the change */
+  async #navigate(former) {
+    if (this.#isAsking) return;
+    if (hasUnsaved(document.body)) {
+      this.#isAsking = true;
+      const mayLeave = await confirmDiscard();
+      this.#isAsking = false;
+      if (this.#life.signal.aborted) return;
+      if (!mayLeave) {
+        history.pushState(null, "", former);
+        return this.#showDatabases();
+      }
+    }
+    for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+    this.#route();
+    this.#showStatus();
   }
 
   /** @param {string} view @param {Record<string, string>} [params] */
@@ -101,12 +167,26 @@ class Shell {
     return `#/${view}${query && "?"}${query}`;
   }
 
+  /** Say why the view may be out of date; undefined if it is current. */
+  #trouble() {
+    const { admin, replicaSet } = this.#session;
+    const lost = "The connection to the node is lost. Reconnecting…";
+    if (admin.status === "offline") return lost;
+    if (this.#isSilent) return "The node does not respond.";
+    if (!this.#shown?.view.needsDatabase) return undefined;
+    if (replicaSet.not_serving) return explain(replicaSet.not_serving);
+    return this.#db?.status === "offline" ? lost : undefined;
+  }
+
   #showStatus() {
-    const isOnline = this.#session.admin.status !== "offline" && this.#db?.status !== "offline";
-    this.#status.classList.toggle("lost", !isOnline);
-    fill(this.#status, h("span", {}, isOnline ? "Connected" : "Reconnecting"));
-    const text = "The connection to the node is lost, so this may be out of date. Reconnecting…";
-    fill(this.#banner, !isOnline && notice("warn", text));
+    if (this.#life.signal.aborted) return;
+    const trouble = this.#trouble();
+    if (!trouble) this.#currentAt = Date.now() / 1000;
+    setOutdated(!!trouble);
+    this.#status.classList.toggle("lost", !!trouble);
+    const { replicas } = this.#session.replicaSet;
+    update(this.#status, h("span", {}, trouble ? "Waiting" : "Connected"));
+    update(this.#banner, trouble && outdatedNotice(trouble, this.#currentAt, replicas));
   }
 
   #showDatabases() {
@@ -124,10 +204,13 @@ class Shell {
     this.#picker.disabled = !names.length;
   }
 
+  /** End the view. A dialog with typed text stays open, so that the user can still copy it. */
   #leave() {
     this.#shown?.life.abort();
     this.#shown = undefined;
-    for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+    for (const dialog of document.querySelectorAll("dialog")) {
+      if (!hasUnsaved(dialog)) dialog.close();
+    }
   }
 
   /** Return the connection to the chosen database, and open it if there is none yet. */
@@ -137,11 +220,11 @@ class Shell {
     const db = this.#db;
     db.onstatus = (status) => {
       if (db !== this.#db) return;
-      this.#showStatus();
       if (status === "refused") this.#showMissing();
       // If the database was dropped, the client just goes offline and keeps reconnecting. Refresh
       // the list of databases to find out whether it still exists.
-      if (status === "offline") this.#session.refresh().catch(() => {});
+      if (status === "offline") this.#refresh();
+      else this.#showStatus();
     };
     return db;
   }
@@ -237,6 +320,7 @@ class Shell {
 }
 
 setTheme(false);
+ignoreDoubleClicks();
 const root = h("div");
 fill(document.body, root, toasts);
 /** @type {string | undefined} */

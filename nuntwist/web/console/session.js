@@ -35,6 +35,9 @@ export class Session {
   /** The database tokens generated in this session, by database name.
    * @type {Map<string, string>} */
   tokens = new Map();
+  /** The nodes of the replica set, and why this one is not current, as of the last `refresh`.
+   * @type {Pick<import("./admin/node.js").SetState, "replicas" | "not_serving">} */
+  replicaSet = { replicas: [], not_serving: null };
   /** Called after each `refresh`. */
   onrefresh = () => {};
   #password;
@@ -63,14 +66,27 @@ export class Session {
     return db;
   }
 
-  /** Read the list of databases again. */
+  /** Whether a database existed at the last `refresh`. @param {string} database */
+  has(database) {
+    return this.databases.some(({ name }) => name === database);
+  }
+
+  /** Read the list of databases and the state of the replica set again. */
   async refresh() {
-    this.databases = (await this.admin.request("databases")).databases;
+    const [{ databases }, [state]] = await Promise.all([
+      this.admin.request("databases"),
+      command(this.admin, "cluster-state json"),
+    ]);
+    const former = this.databases;
+    this.databases = databases;
+    this.replicaSet = JSON.parse(state.slice(state.indexOf("{")));
+    for (const { name } of former) if (!this.has(name)) this.tokens.delete(name);
     this.onrefresh();
   }
 
   /** Send a request to the REST API of a database. Unlike the client, this passes JSON as text,
-   * so that long numbers keep their digits. It fails with a `NuntwistError`.
+   * so that long numbers keep their digits. It fails with a `NuntwistError`, whose kind is
+   * `outcome_unknown` if the node itself has not responded.
    * @param {string} database @param {string} path such as `keys?key=a`
    * @param {{body?: string, signal?: AbortSignal}} [options] With a body it is a POST. */
   async rest(database, path, { body, signal } = {}) {
@@ -91,14 +107,15 @@ export class Session {
       signal?.throwIfAborted();
       throw new NuntwistError({
         message: "The node did not respond. Try again when it is back",
-        data: { kind: "unavailable", cause: error },
+        data: { kind: "outcome_unknown", cause: error },
       });
     });
     if (response.ok) return response;
     const data = await response.json().catch(() => ({}));
     throw new NuntwistError({
       message: data.detail ?? `The node responded with status ${response.status}`,
-      data,
+      // A proxy reports a gateway error also if the node has received the request.
+      data: { kind: response.status >= 500 ? "outcome_unknown" : "invalid", ...data },
     });
   }
 }

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from nuntwist.client import Admin, Forbidden, Invalid, RateLimited, TooLarge, connect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.browsers.console import Console, check_accessible
+from tests.support.browsers.console import Console, check_accessible, press
 from tests.support.browsers.console import console as console  # a fixture
 from tests.support.browsers.console import node as node  # a fixture
 from tests.support.processes.command_line import url
@@ -36,10 +34,6 @@ def admin(node: Process) -> Admin:
     """The admin of a node whose database ``d`` is new and has no rules."""
     node.admin("drop-db d", "create-db d tok")
     return Admin(url(node), USER, PASSWORD)
-
-
-def press(page: Any, name: str) -> None:
-    page.get_by_role("button", name=name, exact=True).click()
 
 
 def test_the_rules_editor_marks_the_line_of_an_error_and_saves_valid_rules(

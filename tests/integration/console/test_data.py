@@ -4,79 +4,38 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
-from itertools import count
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from nuntwist.base.log_entry import KEY, VALUE
-from nuntwist.client import connect
 from nuntwist.storage.backups.import_sources import read_lines
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.browsers.console import Console, check_accessible
+from tests.support.browsers.console import (
+    Console,
+    Stored,
+    check_accessible,
+    edit,
+    press,
+    save,
+)
 from tests.support.browsers.console import console as console  # a fixture
 from tests.support.browsers.console import node as node  # a fixture
+from tests.support.browsers.console import stored as stored  # a fixture
 from tests.support.cases import CAMPAIGN
 from tests.support.processes.fixtures import Start
-from tests.support.processes.harness import PASSWORD, USER, Process
+from tests.support.processes.harness import PASSWORD, Process
 from tests.support.processes.replica_set import Nodes
 
 Page = Any
-NUMBERS = count()
 MARKUP = "<img/src=x/onerror=window.hurt=1><script>window.hurt=1</script>"
-
-
-class Stored:
-    """A new database, with helpers to open it in the console and to use it as another client."""
-
-    def __init__(self, console: Console) -> None:
-        self.console, self.name = console, f"db{next(NUMBERS)}"
-        console.node.create(self.name)
-        url = console.url.removesuffix("/console")
-        self.client = connect(url, self.name, user=USER, token=PASSWORD, timeout=60)
-
-    def open(self, view: str, params: str = "") -> Page:
-        return self.console.open(f"{view}?db={self.name}&{params}")
-
-    def run(self, *commands: str) -> str:
-        """Run classic commands, which work on the stored text, and return the last response."""
-        responses = self.console.node.post(";".join([f"use-db {self.name} tok", *commands]))
-        return responses.rpartition(";")[2].strip()
-
-
-@pytest.fixture
-def stored(console: Console) -> Iterator[Stored]:
-    stored = Stored(console)
-    yield stored
-    stored.client.close()
 
 
 def keys(page: Page) -> Any:
     return page.locator(".keys tbody a")
-
-
-def press(page: Page, name: str) -> None:
-    page.get_by_role("button", name=name, exact=True).click()
-
-
-def value_of(page: Page) -> Any:
-    return page.get_by_label("Value", exact=True)
-
-
-def edit(page: Page, key: str) -> Any:
-    """Open the editor of a key, wait until it has loaded the value, and return its text field."""
-    page.get_by_role("link", name=key, exact=True).click()
-    expect(value_of(page)).to_be_focused()
-    return value_of(page)
-
-
-def save(page: Page, button: str = "Save") -> None:
-    press(page, button)
-    expect(page.get_by_role("dialog")).to_have_count(0)
 
 
 # -- the tree and the table ------------------------------------------------------------------------
@@ -257,9 +216,8 @@ def test_remove_all_removes_the_keys_that_match_the_prefix_and_the_filter(stored
     stored.run("set other 1", *(f'set m/{n} {{"spam":{n % 5}}}' for n in range(2_500)))
     page = stored.open("data", "prefix=m/&where=spam%3D1")
     press(page, "Remove all")
-    described = f"m/* whose values have spam=1 in {stored.name}, on all pages, and also those"
+    described = f"m/* whose values have spam=1 in {stored.name}, on all pages. Keys that are"
     expect(page.get_by_role("dialog")).to_contain_text(described)
-    stored.client.set("m/late", {"spam": 1})
     save(page, "Remove 500 keys")
     assert stored.client.count("m/*", where={"spam": 1}) == 0
     press(page, "Remove the filter")

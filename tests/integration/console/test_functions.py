@@ -13,7 +13,7 @@ from nuntwist.client import Admin, connect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.browsers.console import Console, check_accessible
+from tests.support.browsers.console import Console, check_accessible, press
 from tests.support.browsers.console import console as console  # a fixture
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until
 
@@ -31,6 +31,12 @@ def invite(context, addresses: list[str], after: int = 0) -> None:
 def divide(context, total: int, parts: int = 1) -> dict[str, int]:
     context.set("share", total // parts)
     return {"share": total // parts}
+
+@app.transaction
+def tally(context) -> int:
+    calls = (context.get("tally") or 0) + 1
+    context.set("tally", calls)
+    return calls
 
 @app.query
 def viewer(context) -> str:
@@ -156,3 +162,42 @@ def test_failed_jobs_are_listed_retried_and_discarded(console: Console) -> None:
 
     page.goto(f"{console.url}#/functions?db=other")
     expect(page.get_by_text("No functions")).to_be_visible()
+
+
+@pytest.mark.parametrize("second_count", [1, 2])
+def test_a_double_click_calls_a_function_once(console: Console, second_count: int) -> None:
+    page = console.open("functions?db=app")
+    press(page, "Call tally")
+    # The second click follows the response. Its time is set, so that a slow machine does no harm.
+    double_click = """async (button, second) => {
+        const click = (detail, timeStamp) => {
+            const event = new MouseEvent("click", { detail, bubbles: true, cancelable: true });
+            button.dispatchEvent(Object.defineProperty(event, "timeStamp", { value: timeStamp }));
+        };
+        click(1, 1e9);
+        while (button.form.ariaBusy) await new Promise((resolve) => setTimeout(resolve, 10));
+        click(second, 1e9 + 100);
+        return button.form.ariaBusy;
+    }"""
+    call = page.get_by_role("button", name="Call", exact=True)
+    assert call.evaluate(double_click, second_count) is None
+    expect(page.get_by_role("group", name="Result")).to_have_text("1")
+    call.press("Enter")
+    expect(page.get_by_role("group", name="Result")).to_have_text("2")
+    page.get_by_label("Arguments").fill('{"typed": 1}')
+    page.keyboard.press("Escape")
+    expect(page.get_by_role("dialog", name="Discard your changes?")).to_be_visible()
+
+
+def test_a_job_that_somebody_has_retried_is_not_discarded(console: Console) -> None:
+    with connect(console.url.removesuffix("/console"), "app", token="tok") as db:
+        db.call("invite", {"addresses": ["ann@example.com"], "after": 3600})
+    page = console.open("functions?db=app")
+    job = page.get_by_role("row").filter(has_text="ann@")
+    press(job, "Discard")
+    other = console.open("functions?db=app").get_by_role("row").filter(has_text="ann@")
+    press(other, "Run now")
+    expect(other).to_contain_text("Failed")
+    press(page.get_by_role("dialog"), "Discard")
+    expect(page.get_by_text("the job has changed meanwhile")).to_be_visible()
+    expect(job).to_contain_text("Failed")

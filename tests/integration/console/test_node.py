@@ -119,7 +119,8 @@ def test_the_conflicts_of_an_arbiter_database_are_resolved_in_order(console: Con
         writer.ask("set-safe a_1 0 the last one")
     page = console.open("node?tab=conflicts")
     expect(page.locator("pre")).to_have_text(["two words", "two words more"])
-    page.get_by_role("group", name="Conflicting write").get_by_role("button").click()
+    # The second click must not decide the next conflict, whose button is in the same place.
+    page.get_by_role("group", name="Conflicting write").get_by_role("button").dblclick(delay=150)
     expect(page.locator("pre")).to_have_text(["two words more", "the last one"])
     page.get_by_role("button", name="Write another value").click()
     page.get_by_role("textbox", name="Value").fill("of both")

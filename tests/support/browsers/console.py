@@ -1,15 +1,18 @@
 """Fixtures that open the admin console in a browser, and an accessibility check with axe-core.
 
-A test module imports ``browser``, ``pytestmark``, ``node`` and ``console`` as fixtures.
+A test module imports ``browser``, ``pytestmark``, ``node``, ``console`` and ``stored``
+as fixtures.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import count
 from typing import Any
 
 import pytest
 
+from nuntwist.client import Admin, connect
 from tests.support.browsers.browser import SECONDS, expect
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.ports import free_ports
@@ -19,6 +22,7 @@ axe = pytest.importorskip("axe_playwright_python.sync_playwright", reason="axe-c
 EXPECTED = ("WebSocket connection to", "Failed to load resource", "nuntwist: the login to")
 """Prefixes of the browser errors that do not fail a test, because they report lost connections or
 refused requests, which the admin console handles."""
+NUMBERS = count()
 PHONE = {"width": 375, "height": 740}
 
 
@@ -62,6 +66,46 @@ class Console:
         return page
 
 
+class Stored:
+    """A new database, with helpers to open it in the console and to use it as another client."""
+
+    def __init__(self, console: Console) -> None:
+        self.console, self.name = console, f"db{next(NUMBERS)}"
+        console.node.create(self.name)
+        url = console.url.removesuffix("/console")
+        self.client = connect(url, self.name, user=USER, token=PASSWORD, timeout=60)
+        self.admin = Admin(url, USER, PASSWORD)
+
+    def open(self, view: str, params: str = "") -> Any:
+        return self.console.open(f"{view}?db={self.name}&{params}")
+
+    def run(self, *commands: str) -> str:
+        """Run classic commands, which work on the stored text, and return the last response."""
+        responses = self.console.node.post(";".join([f"use-db {self.name} tok", *commands]))
+        return responses.rpartition(";")[2].strip()
+
+
+def press(page: Any, name: str) -> None:
+    page.get_by_role("button", name=name, exact=True).click()
+
+
+def value_of(page: Any) -> Any:
+    return page.get_by_label("Value", exact=True)
+
+
+def edit(page: Any, key: str) -> Any:
+    """Open the editor of a key, wait until it has loaded the value, and return its text field."""
+    page.get_by_role("link", name=key, exact=True).click()
+    expect(value_of(page)).to_be_focused()
+    return value_of(page)
+
+
+def save(page: Any, button: str = "Save") -> None:
+    """Press a button, and wait until all dialogs have closed."""
+    press(page, button)
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
 def check_accessible(page: Any) -> None:
     """Check accessibility with axe-core, in dark mode on a phone and light mode on a desktop."""
     before = page.viewport_size
@@ -88,3 +132,11 @@ def console(browser: Any, node: Process) -> Iterator[Console]:
     yield console
     console.context.close()
     assert console.complaints == []
+
+
+@pytest.fixture
+def stored(console: Console) -> Iterator[Stored]:
+    """A new database on the node of ``console``."""
+    stored = Stored(console)
+    yield stored
+    stored.client.close()

@@ -4,7 +4,7 @@ import { fill, h } from "../ui/dom.js";
 import { tabs } from "./panels.js";
 import { question } from "./question.js";
 import { refusalsCard } from "./refusals.js";
-import { rulesCard } from "./rules.js";
+import { RulesCard } from "./rules.js";
 import { card, heading } from "../ui/ui.js";
 import { usersCard } from "./users.js";
 import { visitorsCard } from "./visitors.js";
@@ -14,12 +14,10 @@ import { visitorsCard } from "./visitors.js";
 /** @param {Context} context */
 function rulesTab(context) {
   const text = "This tests the saved rules against the current data. Nothing is written.";
-  const { element, showRule } = rulesCard(context);
-  const asking = card(
-    { title: "May this user do that?", text },
-    question(context, undefined, showRule),
-  );
-  return h("div", { class: "with-aside" }, element, asking);
+  const rules = new RulesCard(context, () => asking.refresh());
+  const asking = question(context, undefined, (template) => rules.showRule(template));
+  const aside = card({ title: "May this user do that?", text }, asking.element);
+  return h("div", { class: "with-aside" }, rules.element, aside);
 }
 
 /** @type {View} */

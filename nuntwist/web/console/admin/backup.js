@@ -12,11 +12,11 @@ import { button, dialog, download, field, form, size, submitButton, toast } from
  * @param {(bytes: number) => boolean} onProgress gets the bytes read, and returns false to cancel
  * @returns {Promise<Blob[] | undefined>} the pieces, unless it was cancelled */
 async function read(db, database, onProgress) {
-  const [id] = (await ask(db, "backup-begin", database)).split(" ");
+  const [id] = (await ask(db, ["backup-begin", database])).split(" ");
   const pieces = [];
   try {
     for (let bytes = 0; onProgress(bytes); ) {
-      const text = atob(await ask(db, "backup-read", id));
+      const text = atob(await ask(db, ["backup-read", id]));
       if (!text) return pieces;
       const piece = new Uint8Array(text.length);
       for (let at = 0; at < text.length; at++) piece[at] = text.charCodeAt(at);
@@ -28,7 +28,7 @@ async function read(db, database, onProgress) {
     if (error.kind !== "outcome_unknown") throw error;
     throw new Error("The connection was lost, so nothing was saved. Try again");
   }
-  await ask(db, "backup-drop", id);
+  await ask(db, ["backup-drop", id]);
 }
 
 /** Make the button that opens the dialog for downloading a backup.

@@ -100,7 +100,7 @@ function chart({ title, unit, field }, samples) {
       { class: "plot" },
       axis("values", [top, top / 2, 0].map(short)),
       plot,
-      axis("times", [`${minutes} min ago`, "now"]),
+      axis("times", [`${minutes} min earlier`, end ? moment(end) : ""]),
     ),
   );
 }

@@ -2,11 +2,11 @@
 // (a client that picks the winning value). Values are never parsed into JavaScript values, so that
 // long numbers keep their digits.
 
+import { change, checkUnchanged, requestChange } from "../changes.js";
 import { h } from "../ui/dom.js";
 import { coloured, faultOf, indented } from "../ui/json.js";
 import { ask, panel, withId } from "./panels.js";
 import { moment } from "../ui/time.js";
-import { command } from "../session.js";
 import {
   badge,
   button,
@@ -14,7 +14,7 @@ import {
   empty,
   field,
   form,
-  number,
+  output,
   submitButton,
   toast,
 } from "../ui/ui.js";
@@ -27,7 +27,8 @@ import {
 
 const REFRESH_MS = 10_000;
 const SHOWN = 10;
-const MAX_SHOWN = 2_000;
+/** A value with more characters than this is not indented or coloured. */
+const MAX_COLOURED = 2_000;
 const IN_RESOLUTION = "-2";
 
 /** Parse the response to the `conflicts` command. Each conflicting value stays JSON text, so that
@@ -54,13 +55,13 @@ function withValuesAsText(text) {
 
 /** Read up to `SHOWN` conflicts between the linked sites (servers that replicate to each other) of
  * a database.
- * @param {Database} admin @param {string} database @returns {Promise<[Conflict[], boolean]>} the
- *   conflicts, and whether there are more */
-async function ofLinks(admin, database) {
+ * @param {Database} admin @param {string} database @param {AbortSignal} signal
+ * @returns {Promise<[Conflict[], boolean]>} the conflicts, and whether there are more */
+async function ofLinks(admin, database, signal) {
   /** @typedef {{value: string, time: number, local: boolean}} Candidate */
   /** @type {{total: number, conflicts: {key: string, version: string, winner: Candidate,
    *   losers: Candidate[]}[]}} */
-  const { total, conflicts } = withValuesAsText(await ask(admin, "conflicts", database));
+  const { total, conflicts } = withValuesAsText(await ask(admin, ["conflicts", database], signal));
   const first = conflicts.slice(0, SHOWN).map(({ key, version, winner, losers }) => {
     const choices = [winner, ...losers].map(({ value, time, local }, at) => {
       return { label: local ? "This site" : "Another site", text: value, time, isCurrent: !at };
@@ -90,7 +91,7 @@ async function ofArbiter(db, database) {
         `${value}`.match(/^resolve (\d+) [^ ]+ (-?\d+) ([^ ]+) (.*)/s) ?? [];
       if (!id || found.has(key)) continue;
       if (found.size === SHOWN) return [[...found.values()], true];
-      const [, state, current] = (await ask(db, "get-safe", key)).match(/^(\S+) ?(.*)/s) ?? [];
+      const [, state, current] = (await ask(db, ["get-safe", key])).match(/^(\S+) ?(.*)/s) ?? [];
       // Skip keys that are not waiting for an arbiter. Their conflicts are between linked sites,
       // and `ofLinks` has listed them already.
       if (state !== IN_RESOLUTION) continue;
@@ -112,18 +113,26 @@ async function ofArbiter(db, database) {
   return [[...found.values()], false];
 }
 
-/** Resolve a conflict with the value `text`. It fails if somebody else has resolved it meanwhile.
+/** Resolve a conflict with the value `text`. It fails if the conflict has changed meanwhile.
  * @param {Context} context @param {Conflict} conflict @param {string} text */
-async function decide({ session }, { database, key, version, id }, text) {
+async function decide({ session }, conflict, text) {
+  const { database, key, version, id } = conflict;
   if (id) {
     if (/\n|;$/.test(text)) throw new Error("An arbiter's value is one line, with no ; at its end");
-    await command(session.admin, `resolve ${id} ${database} ${key} ${version} ${text}`);
+    const command = `resolve ${id} ${database} ${key} ${version} ${text}`;
+    await requestChange(session.admin, "command", { text: command });
   } else {
     // The text must be exactly one JSON value, or it could inject fields into the request.
     const fault = faultOf(text);
     if (fault) throw new Error(`The value is not JSON. ${fault.message}`);
     const rest = JSON.stringify({ key, if_version: version, keep_ttl: true }).slice(1);
-    await session.rest(database, "set", { body: `{"value":${text},${rest}` });
+    const body = `{"value":${text},${rest}`;
+    // A further losing value does not change the version of the key.
+    await checkUnchanged("the conflict", conflict, async (signal) => {
+      const [open] = await ofLinks(session.admin, database, signal);
+      return open.find((other) => other.key === key);
+    });
+    await change((signal) => session.rest(database, "set", { body, signal }));
   }
   toast("The conflict is decided.");
 }
@@ -153,11 +162,9 @@ function conflictCard({ database, key, id, choices }, choose) {
         time && h("span", { class: "hint" }, moment(time)),
         isCurrent && badge("Clients read this", "good"),
       ),
-      h(
-        "pre",
-        {},
-        id || text.length > MAX_SHOWN ? text.slice(0, MAX_SHOWN) : coloured(indented(text)),
-        text.length > MAX_SHOWN && `… (${number(text.length)} characters)`,
+      output(
+        `Value of ${key}, ${at + 1}`,
+        id || text.length > MAX_COLOURED ? text : coloured(indented(text)),
       ),
       withId(
         `${database} ${key} ${at}`,
@@ -187,7 +194,7 @@ export function conflictsPanel(context) {
   const load = async () => {
     const lists = [];
     for (const { name, is_linked, strategy } of session.databases) {
-      if (is_linked) lists.push(await ofLinks(session.admin, name));
+      if (is_linked) lists.push(await ofLinks(session.admin, name, signal));
       if (strategy !== "arbiter") continue;
       const db = session.connect(name);
       lists.push(await ofArbiter(db, name).finally(() => db.close()));
@@ -199,7 +206,9 @@ export function conflictsPanel(context) {
     const text =
       "A conflict arises when linked sites write a key at the same time, or when a write needs an arbiter.";
     const cards = conflicts.map((conflict) =>
-      conflictCard(conflict, (value) => decide(context, conflict, value).finally(listed.refresh)),
+      conflictCard(conflict, (value) =>
+        decide(context, conflict, value).finally(() => void listed.refresh()),
+      ),
     );
     return h(
       "div",

@@ -1,9 +1,9 @@
 // The Connect view: example code for JavaScript, Python and curl.
 
 import { fill, h } from "../ui/dom.js";
-import { ask } from "./panels.js";
 import { backEndSample, NOTES, USER, visitorSample } from "./samples.js";
-import { command, newToken, NODE_URL } from "../session.js";
+import { newToken, NODE_URL } from "../session.js";
+import { createUser } from "./tokens.js";
 import { button, card, copyButton, heading, notice } from "../ui/ui.js";
 
 /** @import { Sample } from "./samples.js" */
@@ -122,9 +122,7 @@ const tokenNotice = (token) =>
  * @param {Context} context @param {string} prefix @returns {Promise<Login>} */
 async function createLogin({ db }, prefix) {
   const user = `hello-${newToken().slice(0, 8)}`;
-  const token = newToken();
-  await ask(db, "create-user", user, token);
-  await command(db, `set-permissions ${user} rwl ${prefix}*`);
+  const token = await createUser(db, user, `rwl ${prefix}*`);
   return { user, token };
 }
 

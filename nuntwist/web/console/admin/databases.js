@@ -1,7 +1,9 @@
 // The list of databases, and the form that creates one. A first visit begins here.
 
+import { requestChange } from "../changes.js";
 import { fill, h } from "../ui/dom.js";
-import { command, newToken } from "../session.js";
+import { order, panel, withId } from "./panels.js";
+import { issueToken } from "./tokens.js";
 import {
   badge,
   button,
@@ -20,6 +22,8 @@ import {
 
 /** @import { Context, View } from "../views.js" */
 
+const REFRESH_MS = 3_000;
+const COLUMNS = ["Name", "Keys", "Sessions", "Access", "Conflict strategy"];
 const STARTER_RULES = `# Visitors of your pages need no token. They may do only what these rules allow.
 
 [auth]
@@ -43,18 +47,19 @@ function creation({ session, link }) {
   const withRules = h("input", { type: "checkbox", checked: true });
   const submit = async () => {
     const database = name.value;
-    const token = newToken();
-    await command(session.admin, `create-db ${database} ${token}`);
+    const token = await issueToken(database, (token) =>
+      order(session.admin, ["create-db", database, token]),
+    );
     session.tokens.set(database, token);
     if (withRules.checked) {
       const db = session.connect(database);
       // The token is shown only once, so a failure here must not prevent the user from seeing it.
-      await db
-        .request("set_rules", { text: STARTER_RULES })
-        .catch((error) => toast(`The rules were not set. ${explain(error)}`, "bad"));
+      await requestChange(db, "set_rules", { text: STARTER_RULES }).catch((error) =>
+        toast(`Check the rules under Access. ${explain(error)}`, "bad"),
+      );
       db.close();
     }
-    await session.refresh();
+    await session.refresh().catch(() => {});
     location.hash = link("connect", { db: database });
   };
   const hint = "Visitors can read and add notes/…, and change their own. All else needs the token.";
@@ -71,6 +76,15 @@ function creation({ session, link }) {
   );
 }
 
+/** @param {Context} context @param {import("../session.js").DatabaseInfo} database */
+const databaseRow = ({ link }, { name, keys, sessions, has_rules, is_linked, strategy }) => [
+  withId(name, h("a", { href: link("data", { db: name }), class: "strong" }, name)),
+  number(keys),
+  number(sessions),
+  [has_rules ? badge("Rules", "good") : badge("Tokens only"), is_linked && badge("Linked", "info")],
+  strategy,
+];
+
 /** @type {View} */
 export const databasesView = {
   name: "databases",
@@ -78,7 +92,7 @@ export const databasesView = {
   icon: "database",
   needsDatabase: false,
   async show(context) {
-    const { root, session, link } = context;
+    const { root, session, signal } = context;
     await session.refresh();
     if (!session.databases.length) {
       const text = "A database holds keys with JSON values, and tells its clients of each change.";
@@ -91,17 +105,17 @@ export const databasesView = {
       return;
     }
     const create = () => dialog("New database", creation(context)).querySelector("input")?.focus();
-    const rows = session.databases.map((database) => [
-      h("a", { href: link("data", { db: database.name }), class: "strong" }, database.name),
-      number(database.keys),
-      number(database.sessions),
-      [
-        database.has_rules ? badge("Rules", "good") : badge("Tokens only"),
-        database.is_linked && badge("Linked", "info"),
-      ],
-      database.strategy,
-    ]);
-    const columns = ["Name", "Keys", "Sessions", "Access", "Conflict strategy"];
+    const load = async () => {
+      await session.refresh();
+      return session.databases;
+    };
+    const listed = panel(signal, REFRESH_MS, load, (databases) =>
+      table(
+        "Databases",
+        COLUMNS,
+        databases.map((database) => databaseRow(context, database)),
+      ),
+    );
     fill(
       root,
       heading(
@@ -109,7 +123,7 @@ export const databasesView = {
         "Each has its own keys, tokens and rules.",
         button("New database", create, { icon: "plus", kind: "primary" }),
       ),
-      h("div", { class: "card" }, table("Databases", columns, rows)),
+      h("div", { class: "card" }, listed.element),
     );
   },
 };

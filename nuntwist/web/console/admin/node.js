@@ -3,7 +3,8 @@
 import { backupButton } from "./backup.js";
 import { charts } from "./charts.js";
 import { conflictsPanel } from "./conflicts.js";
-import { fill, h } from "../ui/dom.js";
+import { fill, h, update } from "../ui/dom.js";
+import { current } from "../ui/outdated.js";
 import { ask, below, duration, panel, records, tabs, withId } from "./panels.js";
 import { moment } from "../ui/time.js";
 import { sessionsCard } from "./sessions.js";
@@ -32,19 +33,23 @@ function memberRow(state, member) {
   return [
     h("span", { class: "line" }, clipped(member.address), member.is_self && badge("This node")),
     // The role of an unreachable node is unknown.
-    member.connected ? badge(member.role.replace("Up", ""), isPrimary ? "info" : undefined) : "–",
+    member.connected
+      ? current(badge(member.role.replace("Up", ""), isPrimary ? "info" : undefined))
+      : "–",
     [
-      reached,
+      current(reached),
       isJoining && badge("No vote yet", "warn"),
       member.differs && badge("Data differ", "bad"),
     ],
     // If another node's lag is unknown, the log index reported for it dates from when it connected
     // and may be outdated, so hide it.
     member.index === null || (lag === null && !member.is_self) ? "–" : number(member.index),
-    h(
-      "span",
-      { class: "line" },
-      lag === null || isPrimary ? "–" : lag ? counted(lag, "operation") : "In sync",
+    current(
+      h(
+        "span",
+        { class: "line" },
+        lag === null || isPrimary ? "–" : lag ? counted(lag, "operation") : "In sync",
+      ),
     ),
   ];
 }
@@ -78,7 +83,7 @@ function linksCard({ link }, reports) {
         ),
       ],
       [
-        siteLink.connected ? badge("Connected", "good") : badge("Down", "bad"),
+        current(siteLink.connected ? badge("Connected", "good") : badge("Down", "bad")),
         siteLink.problem && below(h("span", { class: "prose" }, siteLink.problem)),
       ],
       h(
@@ -86,10 +91,12 @@ function linksCard({ link }, reports) {
         { class: "line" },
         siteLink.last_contact === null ? "Never" : moment(siteLink.last_contact),
       ),
-      h(
-        "span",
-        { class: "line" },
-        siteLink.lag >= 1 ? duration(siteLink.lag) : siteLink.connected ? "In sync" : "–",
+      current(
+        h(
+          "span",
+          { class: "line" },
+          siteLink.lag >= 1 ? duration(siteLink.lag) : siteLink.connected ? "In sync" : "–",
+        ),
       ),
     ]),
   );
@@ -138,17 +145,16 @@ function overview(context) {
   const alarms = h("div", { class: "problem stack" });
   const load = async () => {
     /** @type {SetState} */
-    const state = JSON.parse(await ask(db, "cluster-state", "json"));
+    const state = JSON.parse(await ask(db, ["cluster-state", "json"]));
     const linked = session.databases.filter((database) => database.is_linked);
     // Skip the `link-state` command while there is no primary: the command is forwarded to the
     // primary, and would block.
     if (linked.length && !state.primary) return { state, reports: null };
-    const texts = await Promise.all(linked.map(({ name }) => ask(db, "link-state", name)));
+    const texts = await Promise.all(linked.map(({ name }) => ask(db, ["link-state", name])));
     return { state, reports: texts.map((text) => /** @type {Links} */ (JSON.parse(text))) };
   };
   const { element } = panel(signal, REFRESH_MS, load, ({ state, reports }) => {
-    const now = fill(h("div"), troubles(state).filter(Boolean));
-    if (now.textContent !== alarms.textContent) fill(alarms, [...now.children]);
+    update(alarms, troubles(state));
     return h("div", { class: "stack wide" }, membersCard(state), linksCard(context, reports));
   });
   return [alarms, charts(context), element];

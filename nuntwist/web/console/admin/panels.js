@@ -1,6 +1,8 @@
 // The parts that the Access and Node views share: tabs, and panels that poll the node.
 
-import { fill, h } from "../ui/dom.js";
+import { change } from "../changes.js";
+import { fill, h, update } from "../ui/dom.js";
+import { hasWithdrawn } from "../ui/outdated.js";
 import { command } from "../session.js";
 import { badge, clipped, explain, isCancelled, notice, repeat, table } from "../ui/ui.js";
 
@@ -10,14 +12,18 @@ import { badge, clipped, explain, isCancelled, notice, repeat, table } from "../
 
 /** Run a text protocol command whose arguments have no spaces; returns the response without its
  * first word.
- * @param {Database} db @param {string[]} words */
-export async function ask(db, ...words) {
+ * @param {Database} db @param {string[]} words @param {AbortSignal} [signal] */
+export async function ask(db, words, signal) {
   if (words.some((word) => /[ \n]/.test(word))) throw new Error("A name cannot have spaces");
   // End the command with a space, because the node strips a trailing semicolon, which could be part
   // of the last argument.
-  const [response = ""] = await command(db, `${words.join(" ")} `);
+  const [response = ""] = await command(db, `${words.join(" ")} `, signal);
   return response.replace(/^\S+ ?/, "");
 }
+
+/** Like `ask`, for a command that changes something.
+ * @param {Database} db @param {string[]} words */
+export const order = (db, words) => change((signal) => ask(db, words, signal));
 
 /** Make the tab bar of a view, and the content of the tab that the URL selects.
  * @param {Context} context @param {string} view
@@ -71,15 +77,14 @@ export function panel(signal, ms, load, draw) {
       if (turn !== latest) return;
       fill(problem);
       const text = JSON.stringify(data);
-      if (text !== shown) redraw(data);
+      if (text !== shown || hasWithdrawn(content)) redraw(data);
       shown = text;
     } catch (/** @type {any} */ error) {
       // Do not report `outcome_unknown`: it means a lost connection, for which the console already
       // shows a banner.
       if (isCancelled(error) || error.kind === "outcome_unknown" || turn !== latest) return;
       if (!shown) fill(content);
-      // Replace the notice only if it differs, because a screen reader announces each new one.
-      if (problem.textContent !== explain(error)) fill(problem, notice("bad", explain(error)));
+      update(problem, notice("bad", explain(error), shown && " What follows may be out of date."));
     }
   };
   repeat(ms, signal, refresh);

@@ -61,7 +61,7 @@ async function advice({ db, link }, refusal) {
   }
   if (standing === "nobody") return ["The client has to log in to a database first."];
   if (standing === "visitor") return ["Only an admin or a client with a token may ask for this."];
-  const list = await ask(db, "get-permissions", user ?? "all");
+  const list = await ask(db, ["get-permissions", user ?? "all"]);
   const has = list === "<Empty>" ? "no permission list" : ["the permissions ", h("code", {}, list)];
   return [user === null ? "The token has " : "This user has ", has, " under ", users, "."].flat();
 }
@@ -80,7 +80,7 @@ async function explainRefusal(context, refusal) {
     return dialog(title, facts, notice("info", await advice(context, refusal)));
   }
   const given = { user: user ?? "", roles, key, action: await actionOf(context, refusal) };
-  const asking = question(context, given);
+  const asking = question(context, given).element;
   const text =
     "This result is for the current rules and data. The node does not keep the value, " +
     "the claims or the query options of a request, so add them here.";
@@ -95,7 +95,7 @@ export function refusalsCard(context) {
   const load = async () => {
     /** @type {{refusals: Refusal[]}} */
     const { refusals } = await db.request("refusals", {}, { signal });
-    const { counters, replicas } = JSON.parse(await ask(db, "cluster-state", "json"));
+    const { counters, replicas } = JSON.parse(await ask(db, ["cluster-state", "json"]));
     // Also keep refusals for unknown databases: the client may have misspelt this one's name.
     const others = session.databases.map(({ name }) => name).filter((name) => name !== database);
     const own = refusals.filter((refusal) => !others.includes(refusal.database ?? ""));

@@ -1,6 +1,10 @@
 // The editor of the rules. The node validates them on saving, and its error gives the location.
 
-import { fill, h } from "../ui/dom.js";
+import { read, requestChange } from "../changes.js";
+import { fill, h, update } from "../ui/dom.js";
+import { current } from "../ui/outdated.js";
+import { moment } from "../ui/time.js";
+import { drafts } from "../ui/unsaved.js";
 import {
   badge,
   button,
@@ -11,12 +15,14 @@ import {
   isCancelled,
   newId,
   notice,
+  output,
+  repeat,
   toast,
 } from "../ui/ui.js";
 
-/** @import { Session } from "../session.js" */
 /** @import { Context } from "../views.js" */
 
+const REFRESH_MS = 3_000;
 const EXAMPLE = `# For example:
 
 [auth]
@@ -30,11 +36,6 @@ const TOKEN_CLASSES = ["json-number strong", "json-string", "json-name", "json-w
 
 const HEADER = { title: "Rules for visitors", text: "What they do not allow is refused." };
 const NO_RULES = "This database has no rules, so it has no visitors: each client needs a token.";
-
-/** Unsaved edits of the access rules, by database. `saved` is the text before the edit. Drafts are
- * kept when the user leaves the editor, for example to look at the refused requests.
- * @type {WeakMap<Session, Map<string, {text: string, saved: string}>>} */
-const drafts = new WeakMap();
 
 /** The names in a dotted key of TOML. @param {string} text */
 const namesIn = (text) =>
@@ -140,7 +141,8 @@ class Editor {
 async function checkValues({ db, signal, link }) {
   const found = await db.request("check_values", {}, { signal });
   const { invalid, oversized } = found;
-  if (!invalid && !oversized) return notice("good", "All stored values fit the saved rules.");
+  const time = h("p", { class: "hint" }, `Checked at ${moment(Date.now() / 1000)}.`);
+  if (!invalid && !oversized) return notice("good", "All stored values fit the saved rules.", time);
   /** @param {string} text @param {Record<string, string>} examples */
   const report = (text, examples) => {
     const items = Object.entries(examples).map(([key, why]) =>
@@ -154,40 +156,20 @@ async function checkValues({ db, signal, link }) {
     const tooLong = `The visitors' max_bytes is too low for ${counted(oversized, "stored value")}.`;
     parts.push(...report(tooLong, found.oversized_examples));
   }
-  return notice("warn", ...parts);
+  return notice("warn", ...parts, time);
 }
 
-/** The unsaved edits of a session, by database. @param {Context["session"]} session */
-function draftsOf(session) {
-  const own = drafts.get(session) ?? new Map();
-  drafts.set(session, own);
-  return own;
+/** Ask before overwriting rules that somebody else has saved, and show them.
+ * @param {string} newer */
+function confirmReplace(newer) {
+  const why = `Somebody has ${newer ? "changed" : "removed"} the rules since you opened them.`;
+  const details = newer && output("The newer rules", newer);
+  return confirm("Replace the newer rules?", why, "Replace", details);
 }
 
-/** Read the rules, with line breaks normalised as in a text area.
- * @param {Context} context @returns {Promise<string>} */
-async function readRules({ db, signal }) {
-  const { text } = await db.request("get_rules", {}, { signal });
-  return (text ?? "").replaceAll("\r\n", "\n");
-}
-
-/** Make a notice for each likely mistake in the stored rules.
- * @param {Context} context */
-async function ruleWarnings({ db, signal }) {
-  const { warnings = [] } = await db.request("get_rules", {}, { signal });
-  return warnings.map((/** @type {string} */ warning) => notice("warn", warning));
-}
-
-/** Confirm before overwriting newer rules, or removing all rules.
- * @param {string} current the rules on the node @param {string} saved the rules before the edit
- * @param {string} text the edited rules */
-function mayReplace(current, saved, text) {
-  if (current !== saved) {
-    const why = "Somebody has changed the rules since you opened them. Discard shows that version.";
-    return confirm("Replace the newer rules?", why, "Replace");
-  }
+function confirmRemove() {
   const why = "Without rules the database has no visitors, and those who are connected must leave.";
-  return !saved || !!text.trim() || confirm("Remove the rules?", why, "Remove");
+  return confirm("Remove the rules?", why, "Remove");
 }
 
 /** Show why the node has refused the rules, and put the cursor at the mistake.
@@ -209,74 +191,168 @@ function addSaveShortcut(area, saveButton) {
   });
 }
 
-/** Make the card with the editor, and a function that highlights a given rule in the editor.
- * @param {Context} context */
-export function rulesCard(context) {
-  const { db, session, database, signal, params } = context;
-  const own = draftsOf(session);
-  const editor = new Editor();
-  const { area } = editor;
-  const state = h("span");
-  const outcome = h("div", { class: "problem", role: "status", id: newId() });
-  area.setAttribute("aria-describedby", outcome.id);
-  let saved = "";
+/** The card with the editor. It follows the rules on the node, without touching typed text. */
+export class RulesCard {
+  #context;
+  #onChange;
+  #editor = new Editor();
+  #area = this.#editor.area;
+  /** The rules on which the text in the editor is based. */
+  #base = "";
+  /** The rules on the node, as last read; empty if it has none. @type {string | undefined} */
+  #stored;
+  /** The likely mistakes in the stored rules. @type {string[]} */
+  #warnings = [];
+  #isSaving = false;
+  #state = h("span");
+  #newer = h("div", { class: "problem", role: "status" });
+  #outcome = h("div", { class: "problem", role: "status", id: newId() });
+  #discard = button("Discard", () => this.#discardEdits(), { kind: "quiet" });
+  #check = button("Check stored values", () => this.#showCheck());
 
-  const showState = () => {
-    const isEdited = area.value !== saved;
-    if (isEdited) own.set(database, { text: area.value, saved });
-    else own.delete(database);
-    const atRest = saved ? badge("In force", "good") : badge("No rules");
-    fill(state, isEdited ? badge("Not saved", "warn") : atRest);
-    discard.hidden = !isEdited;
-    check.hidden = !saved;
-  };
-  /** @param {{text: string, saved: string}} [draft] */
-  const load = async (draft) => {
-    saved = draft?.saved ?? (await readRules(context));
-    area.value = draft?.text ?? saved;
-    area.disabled = false;
-    editor.paint();
-    showState();
-    fill(outcome, !saved && notice("info", NO_RULES));
-  };
-  const save = async () => {
-    const text = area.value;
-    if (area.disabled || !(await mayReplace(await readRules(context), saved, text))) return;
+  /** @param {Context} context @param {() => void} onChange is called when the stored rules change */
+  constructor(context, onChange) {
+    this.#context = context;
+    this.#onChange = onChange;
+    const save = button("Save rules", () => this.#save(), { kind: "primary" });
+    this.#discard.hidden = true;
+    this.#check.hidden = true;
+    this.#area.setAttribute("aria-describedby", this.#outcome.id);
+    this.#area.addEventListener("input", () => this.#showState());
+    addSaveShortcut(this.#area, save);
+    const buttons = h("div", { class: "row end" }, this.#discard, this.#check, save);
+    const foot = h("div", { class: "stack foot" }, this.#newer, this.#outcome, buttons);
+    this.element = card({ ...HEADER, actions: [this.#state] }, this.#editor.element, foot);
+    const draft = drafts.get(context.database);
+    if (draft) this.#take(draft.saved, draft.text);
+    repeat(REFRESH_MS, context.signal, () => this.#poll());
+  }
+
+  /** Highlight the line of an access rule.
+   * @param {string[]} path the rule's key template, and optionally one of its settings */
+  showRule(...path) {
+    this.#editor.showRule(...path);
+  }
+
+  async #poll() {
+    const { params, signal } = this.#context;
+    const isFirst = this.#stored === undefined;
+    if (this.#isSaving) return;
     try {
-      await db.request("set_rules", { text: text.trim() ? text : null });
-    } catch (/** @type {any} */ error) {
-      if (error.kind !== "invalid") throw error;
-      return showInvalid(editor, outcome, error);
+      await this.#read(signal);
+    } catch (error) {
+      // After the first read, the banner of the console reports a node that does not respond.
+      if (isFirst && !isCancelled(error)) update(this.#outcome, notice("bad", explain(error)));
+      return;
     }
-    saved = text.trim() ? text : "";
-    if (!saved) area.value = "";
-    editor.paint();
-    showState();
-    fill(outcome, await ruleWarnings(context));
-    toast(saved ? "The rules are in force." : "The database has no rules now.");
-    await session.refresh();
-  };
+    if (!isFirst) return;
+    const template = params.get("template");
+    if (template) this.showRule(template, ...params.getAll("setting"));
+    if (this.#stored && params.has("check")) this.#check.click();
+  }
 
-  const discard = button("Discard", () => load(), { kind: "quiet" });
-  const showCheck = async () =>
-    fill(outcome, await ruleWarnings(context), await checkValues(context));
-  const check = button("Check stored values", showCheck);
-  const saveButton = button("Save rules", save, { kind: "primary" });
-  discard.hidden = true;
-  check.hidden = true;
-  area.addEventListener("input", showState);
-  addEventListener("beforeunload", (event) => own.size && event.preventDefault(), { signal });
-  addSaveShortcut(area, saveButton);
-  const showRule = editor.showRule.bind(editor);
-  load(own.get(database)).then(
-    () => {
-      const template = params.get("template");
-      if (template) showRule(template, ...params.getAll("setting"));
-      if (saved && params.has("check")) check.click();
-    },
-    (error) => isCancelled(error) || fill(outcome, notice("bad", explain(error))),
-  );
-  const buttons = h("div", { class: "row end" }, discard, check, saveButton);
-  const foot = h("div", { class: "stack foot" }, outcome, buttons);
-  return { element: card({ ...HEADER, actions: [state] }, editor.element, foot), showRule };
+  /** Read the stored rules, show their state, and return them. @param {AbortSignal} signal */
+  async #read(signal) {
+    const { text, warnings = [] } = await this.#context.db.request("get_rules", {}, { signal });
+    this.#warnings = warnings;
+    // Normalise the line breaks as a text area does.
+    const stored = (text ?? "").replaceAll("\r\n", "\n");
+    this.#setStored(stored);
+    return stored;
+  }
+
+  /** @param {string} stored */
+  #setStored(stored) {
+    const hasChanged = stored !== this.#stored;
+    this.#stored = stored;
+    if (hasChanged) {
+      // Whatever was reported so far is about other rules.
+      fill(this.#outcome, !stored && notice("info", NO_RULES));
+      this.#onChange();
+    }
+    const text = this.#area.value;
+    if (text === stored && !this.#area.disabled) this.#base = stored;
+    else if (text === this.#base) this.#take(stored);
+    this.#showState();
+  }
+
+  /** @param {string} base @param {string} [text] */
+  #take(base, text = base) {
+    this.#base = base;
+    this.#area.value = text;
+    this.#area.disabled = false;
+    this.#editor.paint();
+  }
+
+  #showState() {
+    const { database, signal } = this.#context;
+    if (signal.aborted) return;
+    const text = this.#area.value;
+    const stored = this.#stored ?? this.#base;
+    const isEdited = text !== this.#base;
+    if (isEdited) drafts.set(database, { text, saved: this.#base });
+    else drafts.delete(database);
+    const atRest = stored ? badge("In force", "good") : badge("No rules");
+    update(this.#state, text === stored ? current(atRest) : badge("Edited", "warn"));
+    const warning = "Somebody has changed the rules since you opened them. Discard shows theirs.";
+    update(this.#newer, stored !== this.#base && notice("warn", warning));
+    this.#discard.hidden = !isEdited;
+    this.#check.hidden = !stored;
+  }
+
+  async #discardEdits() {
+    this.#take(this.#stored ?? this.#base);
+    fill(this.#outcome, this.#stored === "" && notice("info", NO_RULES));
+    this.#showState();
+    await read((signal) => this.#read(signal));
+  }
+
+  #warningNotices() {
+    return this.#warnings.map((warning) => notice("warn", warning));
+  }
+
+  async #showCheck() {
+    const checked = await read((signal) => this.#read(signal));
+    fill(this.#outcome);
+    const result = await checkValues(this.#context);
+    if (checked === this.#stored) fill(this.#outcome, this.#warningNotices(), result);
+  }
+
+  /** Return whether the stored rules may be replaced. After each question they are read again,
+   * because they may have changed while it was open.
+   * @param {string} text the new rules */
+  async #mayReplace(text) {
+    let seen = this.#base;
+    if (seen && !text && !(await confirmRemove())) return false;
+    for (;;) {
+      const stored = await read((signal) => this.#read(signal));
+      if (stored === seen || stored === text) return true;
+      if (!(await confirmReplace(stored))) return false;
+      seen = stored;
+    }
+  }
+
+  async #save() {
+    if (this.#area.disabled) return;
+    const typed = this.#area.value;
+    const text = typed.trim() ? typed : "";
+    this.#isSaving = true;
+    try {
+      if (!(await this.#mayReplace(text))) return;
+      await requestChange(this.#context.db, "set_rules", { text: text || null });
+    } catch (/** @type {any} */ error) {
+      if (this.#context.signal.aborted) throw error;
+      if (error.kind === "invalid") showInvalid(this.#editor, this.#outcome, error);
+      else fill(this.#outcome, notice("bad", explain(error)));
+      return;
+    } finally {
+      this.#isSaving = false;
+    }
+    // Keep what was typed while the node was saving.
+    this.#take(text, this.#area.value === typed ? text : this.#area.value);
+    this.#setStored(text);
+    toast(text ? "The rules are in force." : "The database has no rules now.");
+    await this.#poll();
+    if (text) fill(this.#outcome, this.#warningNotices());
+  }
 }

@@ -1,5 +1,6 @@
 // A table to page through the sessions of the node.
 
+import { checkUnchanged, requestChange } from "../changes.js";
 import { h } from "../ui/dom.js";
 import { below, panel, records, who, withId } from "./panels.js";
 import { moment } from "../ui/time.js";
@@ -62,6 +63,16 @@ function confirmDisconnect({ user, address }) {
   return confirm("Disconnect this session?", text, "Disconnect");
 }
 
+/** @param {Context["db"]} db @param {Report} report */
+async function disconnectSession(db, { id, address }) {
+  // After a restart of the node, another session may have this id.
+  await checkUnchanged("the session", [id, address], async (signal) => {
+    const { sessions } = await db.request("sessions", { after: id - 1, limit: 1 }, { signal });
+    return [sessions[0]?.id, sessions[0]?.address];
+  });
+  await requestChange(db, "disconnect", { id });
+}
+
 /** Make the card with the sessions. @param {Context} context */
 export function sessionsCard({ db, signal, params: given }) {
   const search = input({
@@ -82,7 +93,7 @@ export function sessionsCard({ db, signal, params: given }) {
   /** @param {Report} report */
   const disconnect = async (report) => {
     if (!(await confirmDisconnect(report))) return;
-    await db.request("disconnect", { id: report.id });
+    await disconnectSession(db, report);
     toast("The session was disconnected.");
     await listed.refresh();
   };
@@ -116,12 +127,18 @@ export function sessionsCard({ db, signal, params: given }) {
       place > 1 &&
         withId(
           "back",
-          button("Previous", () => turnTo(pages.slice(0, place - 1)), { icon: "back" }),
+          button("Previous", () => turnTo(pages.slice(0, place - 1)), {
+            icon: "back",
+            isRepeatable: true,
+          }),
         ),
       next !== null &&
         withId(
           "on",
-          button("Next", () => turnTo([...pages.slice(0, place), next]), { icon: "forward" }),
+          button("Next", () => turnTo([...pages.slice(0, place), next]), {
+            icon: "forward",
+            isRepeatable: true,
+          }),
         ),
     ),
   ]);

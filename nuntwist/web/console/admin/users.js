@@ -1,73 +1,63 @@
-// The users of a database, their permissions, and their tokens. A token is shown once.
+// The users of a database, their permissions, and their tokens.
 
+import { checkUnchanged } from "../changes.js";
 import { h } from "../ui/dom.js";
-import { ask, below, panel, records, withId } from "./panels.js";
-import { command, newToken } from "../session.js";
+import { below, order, panel, records, withId } from "./panels.js";
+import {
+  createUser,
+  issueToken,
+  readAccess,
+  setPermissions,
+  showToken,
+  USER_PREFIX,
+} from "./tokens.js";
 import {
   badge,
   button,
   card,
   clipped,
   confirm,
-  copyButton,
   dialog,
   field,
   form,
   input,
-  notice,
   submitButton,
   toast,
 } from "../ui/ui.js";
 
 /** @import { Context } from "../views.js" */
 /** @typedef {Context & {refresh: () => Promise<void>}} Users */
-/** A user and its permission list. `name` is null for clients that use the database's own token.
- * @typedef {{name: string | null, list: string | null}} Holder */
+/** A user, its permission list, and the version of its token. `name` is null for clients that use
+ * the database's own token.
+ * @typedef {{name: string | null, list: string | null, version: string | null}} Holder */
 
 const PAGE = 25;
 const REFRESH_MS = 15_000;
-const USER_PREFIX = "$$user_";
 const SYNTAX =
   "Write letters, a space and patterns, as in “rwl cards/*,=title|i =count”. " +
   "The letters are r (read), w (write), i (increment), x (remove), l (list), a (arbiter) and s (link). " +
   "Without any l, each r also allows listing.";
 
-/** @param {string} title @param {string} token */
-function showToken(title, token) {
-  const box = dialog(
-    title,
-    h(
-      "div",
-      { class: "row" },
-      h("code", { class: "token grow" }, token),
-      copyButton("Copy the token", token),
-    ),
-    notice("warn", "Copy it now. The node keeps only its hash, so it cannot be shown again."),
-    h(
-      "div",
-      { class: "row end" },
-      button("Done", () => box.close(), { kind: "primary" }),
-    ),
-  );
+/** Change a user, unless somebody else has changed its token or its permissions since it was shown.
+ * @template T @param {Users} users @param {Holder} holder @param {() => Promise<T>} send */
+async function changeUser({ db, refresh }, { name, version, list }, send) {
+  const what = name ? `the user ${name}` : "the database token";
+  try {
+    await checkUnchanged(what, { version, list }, (signal) => readAccess(db, name, signal));
+    return await send();
+  } finally {
+    refresh();
+  }
 }
 
 /** @param {Users} users */
 function create({ db, refresh }) {
   const name = input({ required: true, placeholder: "backend" });
   const list = input({ required: true, value: "rl *", class: "mono" });
-  const token = newToken();
   const submit = async () => {
-    // If an earlier submit created the user but its permissions were refused, only set those.
-    if (!name.disabled) {
-      // Check first, because `create-user` would replace the token of an existing user.
-      const { version } = await db.request("get", { key: USER_PREFIX + name.value });
-      if (version) throw new Error("There is a user of that name already");
-      await ask(db, "create-user", name.value, token);
-      name.disabled = true;
-    }
-    await command(db, `set-permissions ${name.value} ${list.value.trim()}`).finally(refresh);
+    const token = await createUser(db, name.value, list.value).finally(() => void refresh());
     box.close();
-    showToken(`The token of ${name.value}`, token);
+    showToken(name.value, token);
   };
   const end = h("div", { class: "row end" }, submitButton("Create user"));
   const box = dialog(
@@ -78,13 +68,13 @@ function create({ db, refresh }) {
 }
 
 /** @param {Users} users @param {Holder} holder */
-function editPermissions({ db, refresh }, { name, list }) {
+function editPermissions(users, holder) {
+  const { name, list } = holder;
   const text = input({ required: true, value: list ?? (name ? "" : "rwixl *"), class: "mono" });
   const submit = async () => {
-    await command(db, `set-permissions ${name ?? "all"} ${text.value.trim()}`);
+    await changeUser(users, holder, () => setPermissions(users.db, name ?? "all", text.value));
     box.close();
     toast("The permissions are in force.");
-    await refresh();
   };
   const end = h("div", { class: "row end" }, submitButton("Save permissions"));
   const title = `Permissions of ${name ?? "the database token"}`;
@@ -93,14 +83,18 @@ function editPermissions({ db, refresh }, { name, list }) {
 }
 
 /** @param {Users} users @param {Holder} holder */
-function replaceToken({ db, session, database }, { name }) {
+function replaceToken(users, holder) {
+  const { db, session, database } = users;
+  const { name } = holder;
   const closes = h("input", { type: "checkbox" });
   const submit = async () => {
-    const token = newToken();
-    await ask(db, "set-token", closes.checked ? "close" : "keep", ...(name ? [name] : []), token);
+    const words = ["set-token", closes.checked ? "close" : "keep", ...(name ? [name] : [])];
+    const token = await changeUser(users, holder, () =>
+      issueToken(name ?? database, (token) => order(db, [...words, token])),
+    );
     if (!name) session.tokens.set(database, token);
     box.close();
-    showToken(`The token of ${name ?? database}`, token);
+    showToken(name ?? database, token);
   };
   const anonymous = name ? "" : " Anonymous visitors keep their ids.";
   const box = dialog(
@@ -114,13 +108,12 @@ function replaceToken({ db, session, database }, { name }) {
   );
 }
 
-/** @param {Users} users @param {string} name */
-async function remove({ db, refresh }, name) {
+/** @param {Users} users @param {Holder} holder @param {string} name */
+async function remove(users, holder, name) {
   const text = "Its token and its permissions are removed, and its sessions are closed.";
   if (!(await confirm(`Remove the user ${name}?`, text, "Remove"))) return;
-  await ask(db, "drop-user", name);
+  await changeUser(users, holder, () => order(users.db, ["drop-user", name]));
   toast("The user was removed.");
-  await refresh();
 }
 
 /** @param {Users} users @param {Holder} holder */
@@ -130,7 +123,7 @@ function row(users, holder) {
     button("Permissions", () => editPermissions(users, holder)),
     button("New token", () => replaceToken(users, holder)),
     name &&
-      button(`Remove ${name}`, () => remove(users, name), {
+      button(`Remove ${name}`, () => remove(users, holder, name), {
         icon: "trash",
         kind: "quiet",
         hideLabel: true,
@@ -165,11 +158,9 @@ export function usersCard(context) {
     /** @type {{entries: {key: string}[], more: boolean}} */
     const { entries, more } = await db.request("get", query, { signal });
     const names = [null, ...entries.map(({ key }) => key.slice(USER_PREFIX.length))];
-    const lists = await Promise.all(names.map((name) => ask(db, "get-permissions", name ?? "all")));
-    const holders = names.map((name, at) => ({
-      name,
-      list: lists[at] === "<Empty>" ? null : lists[at],
-    }));
+    const holders = await Promise.all(
+      names.map(async (name) => ({ name, ...(await readAccess(db, name, signal)) })),
+    );
     return { holders, more, isSearch: !!search.value };
   };
   /** @returns {Promise<void>} */

@@ -35,8 +35,8 @@ class Data {
    * is the number of keys before a page, and `back` is the cursor of the previous page.
    * @type {Map<string, {skipped: number, back: string}>} */
   #visited = new Map();
-  /** @type {{key: string, editor: Editor} | undefined} */
-  #editing;
+  /** The editor of the key in the URL. @type {Editor | undefined} */
+  #editor;
   #prefix = input({ "aria-label": "Prefix", placeholder: "Keys that begin with…" });
   #where = input({
     "aria-label": "Where",
@@ -51,6 +51,7 @@ class Data {
   });
   #reverse = button("Descending", () => this.#go({ reverse: this.#place.reverse ? "" : "1" }), {
     icon: "sort",
+    isRepeatable: true,
     hideLabel: true,
   });
   #body = h("div", { class: "scroll grow", tabindex: 0, role: "group", "aria-label": "Keys" });
@@ -58,9 +59,9 @@ class Data {
   #back = button(
     "Previous",
     () => this.#go({ after: this.#visited.get(this.#place.after)?.back ?? "" }),
-    { icon: "back" },
+    { icon: "back", isRepeatable: true },
   );
-  #next = button("Next", () => this.#goToNext(), { icon: "forward" });
+  #next = button("Next", () => this.#goToNext(), { icon: "forward", isRepeatable: true });
   #remove = button("Remove all", () => this.#removeKeys(), { icon: "trash" });
 
   /** @param {Context} context */
@@ -106,7 +107,7 @@ class Data {
       context.root,
       heading(
         "Data",
-        `The keys of ${context.database}, as they are now.`,
+        `The keys of ${context.database}. The table changes as clients write.`,
         hasRules && h("a", { class: "button", href: check }, "Check values"),
         button("Export", () => exportKeys(context, this.#place.prefix, this.#place.where), {
           icon: "download",
@@ -131,7 +132,7 @@ class Data {
     if (JSON.stringify({ ...this.#place, after }) !== JSON.stringify(place)) this.#visited.clear();
     this.#place = place;
     if (differs || !this.#life) this.#load();
-    if (key !== this.#editing?.key) this.#edit(key);
+    this.#editor = key ? this.#edit(key) : undefined;
   }
 
   /** @param {Partial<Place>} change URL parameters to change; without `after`, go to page 1. */
@@ -183,19 +184,16 @@ class Data {
     new Editor(this.#context, { prefix: this.#place.prefix, onClose: () => {} });
   }
 
-  /** Open the editor for a key.
-   * @param {string} key An empty string closes the editor. */
+  /** Open the editor for a key, and return it. @param {string} key */
   #edit(key) {
-    if (!key) return void this.#editing?.editor.cancel();
-    this.#editing?.editor.close();
     const { link, signal } = this.#context;
     const onClose = () => {
-      if (this.#editing?.editor !== editor || signal.aborted) return;
-      this.#editing = undefined;
+      if (this.#editor !== editor || signal.aborted) return;
       history.replaceState(null, "", link("data", this.#place));
     };
+    /** @type {Editor} */
     const editor = new Editor(this.#context, { key, prefix: "", onClose });
-    this.#editing = { key, editor };
+    return editor;
   }
 
   #load() {

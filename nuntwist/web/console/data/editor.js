@@ -1,22 +1,24 @@
 // The panel that adds, edits or removes one key.
 //
-// It reads and writes JSON text over REST, so long numbers are not rounded. Saving is conditional
-// on the version that the user has seen, so it overwrites a concurrent change only if the user asks
-// to.
+// It reads and writes JSON text over REST, so long numbers are not rounded. Each write is
+// conditional on the version that the user has seen.
 
-import { fill, h } from "../ui/dom.js";
-import { dated, preview } from "../ui/json.js";
+import { change } from "../changes.js";
+import { fill, h, update } from "../ui/dom.js";
+import { indented } from "../ui/json.js";
 import { moment } from "../ui/time.js";
 import {
   button,
   confirm,
   dialog,
+  dismiss,
   explain,
   field,
   form,
   input,
   isCancelled,
   notice,
+  output,
   submitButton,
   toast,
 } from "../ui/ui.js";
@@ -45,7 +47,7 @@ export class Editor {
   /** The key's newer value, if somebody else changed it during the edit and a warning is shown.
    * @type {Entry | undefined} */
   #newer;
-  #newerValue = h("p", { class: "mono" });
+  #newerValue = output("The new value");
   #context;
   #key;
   #life = new AbortController();
@@ -88,33 +90,25 @@ export class Editor {
       h("div", { class: "pair" }, field("TTL", this.#ttl), this.#secondsField, this.#expiry),
     );
     this.#form = form(
-      () => this.#save(false),
+      () => this.#save(),
       this.#fields,
       h(
         "div",
         { class: "row" },
         key && button("Remove", () => this.#remove(), { icon: "trash" }),
         h("span", { class: "grow" }),
-        button("Cancel", () => this.cancel()),
+        button("Cancel", () => dismiss(this.#panel)),
         submitButton("Save"),
       ),
     );
     this.#panel = dialog(key ? "Edit key" : "New key", this.#form);
     this.#panel.classList.add("drawer");
-    this.#panel.addEventListener("cancel", (event) => {
-      event.preventDefault();
-      this.cancel();
-    });
     this.#panel.addEventListener("keydown", (event) => {
       if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) this.#form.requestSubmit();
     });
     this.#panel.addEventListener("close", () => {
       this.#life.abort();
       onClose();
-    });
-    const { signal } = this.#life;
-    addEventListener("beforeunload", (event) => this.#box.isChanged && event.preventDefault(), {
-      signal,
     });
     this.#showTtl();
     if (key) this.#follow(key);
@@ -124,21 +118,10 @@ export class Editor {
     }
   }
 
-  close() {
-    this.#panel.close();
-  }
-
   #showTtl() {
     const hasSeconds = this.#ttl.value === "after";
     this.#seconds.disabled = !hasSeconds;
     this.#secondsField.hidden = !hasSeconds;
-  }
-
-  /** Close the panel, after asking for confirmation if typed text would be lost. */
-  async cancel() {
-    const text = "What you have typed is not saved.";
-    if (!this.#box.isChanged || (await confirm("Discard your changes?", text, "Discard")))
-      this.close();
   }
 
   /** Read the key now, and again after each change. @param {string} key */
@@ -203,7 +186,11 @@ export class Editor {
       if (!entry) this.#showNotice(notice("info", "There is no such key. Saving creates it."));
       if (isFirst) this.#box.focus();
     } else if (entry?.version === this.#base?.version) this.#showNotice();
-    else this.#warn(entry);
+    else if (entry && this.#box.has(entry.json)) {
+      // A save whose outcome was unknown has probably been stored.
+      this.#take(entry);
+      this.#showNotice(notice("good", "The key now has the value that you typed."));
+    } else this.#warn(entry);
   }
 
   /** Replace the notice above the value. @param {HTMLElement} [element] */
@@ -214,14 +201,17 @@ export class Editor {
 
   /** Let the user decide between their text and a newer entry. @param {Entry} entry */
   #warn(entry) {
-    fill(this.#newerValue, entry && dated(preview(JSON.parse(entry.json))));
+    update(this.#newerValue, entry && indented(entry.json));
+    this.#newerValue.hidden = !entry;
     // If the key changes again, keep the existing warning, because a button that is constantly
     // replaced cannot be clicked.
     if (this.#newer === undefined || !this.#newer !== !entry) {
       const load = button("Load the new value", () => this.#take(this.#newer ?? null));
-      const overwrite = button(entry ? "Overwrite with mine" : "Create it again", () =>
-        this.#save(true).catch((error) => this.#showError(error)),
-      );
+      const overwrite = button(entry ? "Overwrite with mine" : "Create it again", () => {
+        if (this.#form.ariaBusy) return;
+        this.#base = this.#newer;
+        this.#form.requestSubmit();
+      });
       const what = entry ? "has changed" : "was removed or has expired";
       const title = h("strong", {}, `This key ${what} since you opened it.`);
       const choices = h("div", { class: "row" }, entry && load, overwrite);
@@ -233,6 +223,7 @@ export class Editor {
   /** Show an error inside the form, because a toast would be hidden behind the panel.
    * @param {any} [error] Without one, the shown error is cleared. */
   #showError(error) {
+    if (error && !this.#panel.open) return toast(explain(error), "bad");
     const place = /** @type {Element} */ (this.#form.querySelector(":scope > .problem"));
     fill(place, error && notice("bad", explain(error)));
   }
@@ -253,32 +244,34 @@ export class Editor {
     const head = JSON.stringify({ key: this.#key ?? this.#name.value, ...params });
     const body = json === undefined ? head : `${head.slice(0, -1)},"value":${json}}`;
     try {
-      this.#writing = session.rest(database, method, { body }).then(() => this.close());
+      const sent = change((signal) => session.rest(database, method, { body, signal }));
+      this.#writing = sent.then(() => this.#panel.close());
       await this.#writing;
     } catch (/** @type {any} */ error) {
       if (error.kind !== "conflict") throw error;
       const why = this.#key ? "the key has changed meanwhile" : "this key exists already";
-      throw new Error(`Nothing was written, because ${why}`);
+      throw new Error(`Nothing was ${method === "set" ? "written" : "removed"}, because ${why}`);
     }
   }
 
-  /** @param {boolean} isForced whether the user wants to replace whatever the key has now */
-  async #save(isForced) {
+  async #save() {
     if (this.#base === undefined) throw new Error("The key has not been read yet");
     const condition = this.#base ? { if_version: this.#base.version } : { if_exists: false };
     const ttl = {
       keep: { keep_ttl: true },
       after: { ttl_ms: this.#seconds.valueAsNumber * 1000 },
     }[this.#ttl.value];
-    if (!this.#form.reportValidity()) return;
-    await this.#write("set", { ...ttl, ...(!isForced && condition) }, this.#box.get());
+    await this.#write("set", { ...ttl, ...condition }, this.#box.get());
     toast("Saved.");
   }
 
   async #remove() {
+    // The editor follows the key behind the dialog, where the user does not see it change.
+    const seen = this.#newer === undefined ? this.#base : this.#newer;
+    if (!seen) return this.#showError(new Error("There is no value to remove"));
     const text = [h("code", {}, this.#key), " and its value are removed. This cannot be undone."];
     if (!(await confirm("Remove this key?", text, "Remove key"))) return;
-    await this.#write("remove", {}).then(
+    await this.#write("remove", { if_version: seen.version }).then(
       () => toast("Removed."),
       (error) => this.#showError(error),
     );

@@ -65,7 +65,7 @@ class Live {
   #nothing = h("div");
   #state = h("span");
   #summary = h("span", { class: "grow muted" });
-  #pause = button("Pause", () => this.#togglePause(), { icon: "pause" });
+  #pause = button("Pause", () => this.#togglePause(), { icon: "pause", isRepeatable: true });
 
   /** @param {Context} context */
   constructor(context) {

@@ -121,7 +121,7 @@ export class Tree {
       watchPage(db, prefix, { ...query }, { signal: life.signal, onPage, onError });
     };
     const next = async () => load(await cursorAfter(db, prefix, query, shown));
-    const further = button("Look further", next, { kind: "quiet" });
+    const further = button("Look further", next, { kind: "quiet", isRepeatable: true });
     const first = button("First", () => load(), { kind: "quiet" });
     further.hidden = true;
     first.hidden = true;

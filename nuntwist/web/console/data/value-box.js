@@ -3,6 +3,7 @@
 import { fill, h, icon, REORDERING } from "../ui/dom.js";
 import { coloured, faultOf, indented, isJson, timesIn } from "../ui/json.js";
 import { button, newId, size } from "../ui/ui.js";
+import { hasUnsaved, markUnsaved } from "../ui/unsaved.js";
 
 /** Text with more characters than this gets no syntax highlighting, because typing in it would be
  * slow. */
@@ -11,8 +12,6 @@ const MAX_COLOURED = 30_000;
 const MAX_TIMES = 4;
 
 export class ValueBox {
-  /** Whether the user has changed the value since `set`. */
-  isChanged = false;
   #verdict = h("div", { class: "verdict", id: newId() });
   #times = h("p", { class: "hint" });
   /** The coloured copy of the text, which is seen through the transparent field. */
@@ -34,7 +33,8 @@ export class ValueBox {
   #format = button("Format", () => this.#indent(), { kind: "quiet" });
   element = h(
     "div",
-    { class: "field value" },
+    // The box keeps its own mark of unsaved text, because `set` ends it.
+    { class: "field value", "data-disposable": true },
     h(
       "div",
       { class: "row" },
@@ -47,6 +47,18 @@ export class ValueBox {
     this.#times,
   );
 
+  /** Whether the user has changed the value since `set`. */
+  get isChanged() {
+    return hasUnsaved(this.element);
+  }
+
+  /** Whether the box has a value, apart from white space. @param {string} json its JSON text */
+  has(json) {
+    const text = this.#area.value;
+    if (this.#type.value === "String") return json[0] === '"' && JSON.parse(json) === text;
+    return !faultOf(text) && indented(text) === indented(json);
+  }
+
   /** Show a value. @param {string} json its JSON text */
   set(json) {
     const string = json[0] === '"' ? JSON.parse(json) : undefined;
@@ -57,7 +69,7 @@ export class ValueBox {
     this.#type.value = isString ? "String" : "JSON";
     this.#area.value = isString ? string : json.length > MAX_COLOURED ? json : indented(json);
     this.#area.setSelectionRange(0, 0);
-    this.isChanged = false;
+    markUnsaved(this.#area, false);
     this.#draw();
   }
 
@@ -82,7 +94,7 @@ export class ValueBox {
   }
 
   #edit() {
-    this.isChanged = true;
+    markUnsaved(this.#area, true);
     this.#draw();
   }
 

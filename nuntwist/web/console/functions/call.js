@@ -1,9 +1,10 @@
 // The dialog in which the admin calls a query or a transaction, as the admin or as a visitor.
 
 import { parsed } from "../admin/question.js";
+import { change, read } from "../changes.js";
 import { fill, h } from "../ui/dom.js";
 import { coloured, faultOf, indented } from "../ui/json.js";
-import { dialog, explain, field, form, input, notice, submitButton } from "../ui/ui.js";
+import { dialog, explain, field, form, input, notice, output, submitButton } from "../ui/ui.js";
 
 /** @import { Context } from "../views.js" */
 /** @import { FunctionInfo } from "./functions.js" */
@@ -21,7 +22,7 @@ function result(response) {
   const text = isLong ? `${value.slice(0, MAX_SHOWN)}…` : coloured(indented(value));
   return [
     notice("good", `The call has succeeded. ${isLong ? "Its result begins:" : "It returned:"}`),
-    h("pre", { class: "output", tabindex: 0 }, text),
+    output("Result", text),
   ];
 }
 
@@ -76,15 +77,14 @@ export function openCall({ session, database }, { name, kind, parameters }, onCa
     }
     const body = `{"name":${JSON.stringify(name)},"args":${area.value}}`;
     const path = (isQuery ? "read_call" : "call") + caller.search();
+    /** @param {AbortSignal} signal */
+    const send = async (signal) => {
+      const response = await session.rest(database, path, { body, signal });
+      return response.text();
+    };
     try {
-      const response = await session.rest(database, path, { body });
-      fill(outcome, result(await response.text()));
+      fill(outcome, result(await (isQuery ? read(send) : change(send))));
       outcome.scrollIntoView({ block: "nearest" });
-    } catch (/** @type {any} */ error) {
-      // If the node did not respond, the call may have run. Warn the user, because calling again
-      // could repeat its writes.
-      if (isQuery || (error.kind && !error.data?.cause)) throw error;
-      throw new Error("There was no response. The call may have run, so check before repeating it");
     } finally {
       onCalled();
     }

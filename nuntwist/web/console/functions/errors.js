@@ -3,7 +3,7 @@
 import { h } from "../ui/dom.js";
 import { ask, below, panel, records, withId } from "../admin/panels.js";
 import { moment } from "../ui/time.js";
-import { badge, button, card, clipped, dialog, empty, notice, number } from "../ui/ui.js";
+import { badge, button, card, clipped, dialog, empty, notice, number, output } from "../ui/ui.js";
 
 /** @import { Context } from "../views.js" */
 /** @typedef {{name: string, kind: keyof typeof KINDS, time: number, count: number,
@@ -16,7 +16,7 @@ const KINDS = { query: "Query", transaction: "Transaction", job: "Job", route: "
 /** Open a dialog with the traceback of an error. @param {FunctionError} error */
 function showTraceback({ name, message, traceback }) {
   const text = `${traceback}\n${message}`.trim();
-  const box = dialog(`Error in ${name}`, h("pre", { class: "output", tabindex: 0 }, text));
+  const box = dialog(`Error in ${name}`, output("Traceback", text));
   box.classList.add("wide");
 }
 
@@ -42,7 +42,7 @@ async function loadErrors({ db, signal }) {
   let lacksPrimary = !is_primary;
   // The `function_errors` request is forwarded to the primary. Send it only if there is one,
   // because it would otherwise wait and block the other panels.
-  if (!is_primary && JSON.parse(await ask(db, "cluster-state", "json")).primary) {
+  if (!is_primary && JSON.parse(await ask(db, ["cluster-state", "json"])).primary) {
     // Ignore a failure, so that the errors of this node are still shown during a failover.
     const remote = await db.request("function_errors", {}, { signal }).catch(() => null);
     errors.push(...(remote?.errors ?? []));

@@ -1,11 +1,12 @@
 // A table to page through the stored jobs of a database, and to run, retry or discard them.
 
+import { checkUnchanged, requestChange } from "../changes.js";
 import { h } from "../ui/dom.js";
+import { current } from "../ui/outdated.js";
 import { below, panel, records, withId } from "../admin/panels.js";
 import { moment } from "../ui/time.js";
 import { badge, button, card, clipped, confirm, counted, empty, number, toast } from "../ui/ui.js";
 
-/** @import { Database } from "../../nuntwist.js" */
 /** @import { Context } from "../views.js" */
 /** @typedef {{id: string, name: string, state: string, due: number, attempts: number,
  *   error: string | null, key?: string | null, args: string}} Job */
@@ -21,21 +22,23 @@ const STATES = {
   scheduled: { title: "Scheduled", action: "Run now" },
 };
 
-/** Make the buttons of a job. @param {Job} job @param {Database} db
- * @param {() => Promise<void>} refresh */
-function jobActions({ id, name, state }, db, refresh) {
+/** What an operator must have seen of a job before changing it. @param {Job} [job] */
+const essentialsOf = (job) => [job?.state, job?.args];
+
+/** Make the buttons of a job.
+ * @param {Job} job @param {(method: string, job: Job) => Promise<void>} send */
+function jobActions(job, send) {
+  const { id, name, state } = job;
   const { action } = STATES[state];
   const retry = async () => {
-    await db.request("retry_job", { id });
+    await send("retry_job", job);
     toast(state === "held" ? "The job is scheduled." : "The job is due now.");
-    await refresh();
   };
   const discard = button("Discard", async () => {
     const text = ["This job of ", h("code", {}, name), " will never be completed."];
     if (!(await confirm("Discard this job?", text, "Discard"))) return;
-    await db.request("discard_job", { id });
+    await send("discard_job", job);
     toast("The job was discarded.");
-    await refresh();
   });
   return h(
     "div",
@@ -55,7 +58,7 @@ function jobCells({ id, name, state, due, attempts, error, key, args }) {
       key ? below(clipped(`Key: ${key}`)) : null,
       args !== "{}" && below(clipped(args)),
     ],
-    [badge(title, tone), isWaiting && below(`Due ${moment(due / 1000)}`)],
+    [current(badge(title, tone)), isWaiting && below(`Due ${moment(due / 1000)}`)],
     error
       ? [h("div", { class: "prose" }, error), below(counted(attempts, "failed attempt"))]
       : h("span", { class: "muted" }, "None"),
@@ -76,7 +79,7 @@ export function jobsCard({ db, signal }) {
   const pageButton = (label, wanted) =>
     withId(
       label,
-      button(label, () => turnTo(wanted)),
+      button(label, () => turnTo(wanted), { isRepeatable: true }),
     );
   const filter = h(
     "select",
@@ -84,14 +87,26 @@ export function jobsCard({ db, signal }) {
     h("option", { value: "" }, "All states"),
     Object.entries(STATES).map(([value, { title }]) => h("option", { value }, title)),
   );
-  const load = async () => {
+  const load = async (until = signal) => {
     const params = { state: filter.value || undefined, after: cursors.at(-1) };
     /** @type {{total: number, jobs: Job[], next: string | null}} */
-    const page = await db.request("jobs", params, { signal });
+    const page = await db.request("jobs", params, { signal: until });
     return { ...page, visited: cursors };
   };
+  /** @param {string} method @param {Job} job */
+  const send = async (method, job) => {
+    try {
+      await checkUnchanged("the job", essentialsOf(job), async (until) => {
+        const { jobs } = await load(until);
+        return essentialsOf(jobs.find(({ id }) => id === job.id));
+      });
+      await requestChange(db, method, { id: job.id });
+    } finally {
+      listed.refresh();
+    }
+  };
   /** @param {Job} job */
-  const jobRow = (job) => [...jobCells(job), jobActions(job, db, listed.refresh)];
+  const jobRow = (job) => [...jobCells(job), jobActions(job, send)];
   /** @type {ReturnType<typeof panel>} */
   const listed = panel(signal, REFRESH_MS, load, ({ total, jobs, next, visited }) => [
     jobs.length

@@ -45,6 +45,14 @@ export function fill(element, ...children) {
   return element;
 }
 
+/** Replace the content of an element, unless its text would stay the same. A screen reader
+ * announces each replacement, and the focus inside the element is lost.
+ * @param {Element} element @param {(Child | Child[])[]} children */
+export function update(element, ...children) {
+  const wanted = fill(h("div"), ...children);
+  if (wanted.textContent !== element.textContent) fill(element, [...wanted.childNodes]);
+}
+
 /** The outlines of the icons, on a grid of 24 by 24. */
 const ICONS = {
   alert: "M12 4 2.5 20h19zM12 10v4M12 17v.01",

@@ -1,6 +1,7 @@
 // The parts that all views share: buttons, fields, cards, tables, dialogs and toasts.
 
 import { fill, h, icon } from "./dom.js";
+import { hasUnsaved, markUnsaved } from "./unsaved.js";
 
 /** @import { Child, Icon } from "./dom.js" */
 
@@ -57,8 +58,9 @@ export function toast(text, tone = "good") {
 
 /** Make a button. While its action runs it ignores clicks, and a failure becomes a toast.
  * @param {string} label @param {() => unknown} action
- * @param {{icon?: Icon, kind?: "primary" | "danger" | "quiet", hideLabel?: boolean}} [options] */
-export function button(label, action, { icon: name, kind, hideLabel } = {}) {
+ * @param {{icon?: Icon, kind?: "primary" | "danger" | "quiet", hideLabel?: boolean,
+ *   isRepeatable?: boolean}} [options] With `isRepeatable`, a double click counts as two clicks. */
+export function button(label, action, { icon: name, kind, hideLabel, isRepeatable } = {}) {
   const onclick = async () => {
     if (element.ariaBusy) return;
     element.ariaBusy = "true";
@@ -76,6 +78,7 @@ export function button(label, action, { icon: name, kind, hideLabel } = {}) {
     {
       type: "button",
       class: `button ${kind ?? ""} ${hideLabel ? "square" : ""}`,
+      "data-repeatable": isRepeatable,
       onclick,
       ...named,
     },
@@ -122,8 +125,10 @@ export function clipped(text, title = text) {
   return h("code", { class: "clipped", title }, head, letters.slice(-TAIL).join(""));
 }
 
-/** Make a form. It ignores submissions while `submit` is running. If `submit` fails, the error is
- * shown above the last child, which usually has the buttons.
+/** Make a form. It accepts no input and no submission while `submit` is running. If `submit` fails,
+ * the error is shown above the last child, which usually has the buttons.
+ *
+ * Typed text counts as unsaved until `submit` succeeds, except in a field with `data-disposable`.
  * @param {() => unknown} submit @param {(Child | Child[])[]} children */
 export function form(submit, ...children) {
   const problem = h("div", { class: "problem" });
@@ -134,14 +139,24 @@ export function form(submit, ...children) {
     fill(problem);
     try {
       await submit();
+      markUnsaved(element, false);
     } catch (error) {
-      if (!isCancelled(error)) fill(problem, notice("bad", explain(error)));
+      if (isCancelled(error)) return;
+      if (element.isConnected) fill(problem, notice("bad", explain(error)));
+      else toast(explain(error), "bad");
     } finally {
       element.ariaBusy = null;
     }
   };
+  const onbeforeinput = (/** @type {Event} */ event) => element.ariaBusy && event.preventDefault();
+  const oninput = (/** @type {Event} */ event) => {
+    const control = /** @type {Element} */ (event.target);
+    const isText = control.matches("textarea, input:not([type=checkbox])");
+    if (isText && !control.closest("[data-disposable]")) markUnsaved(element, true);
+  };
   const last = children.pop();
-  const element = h("form", { class: "stack", onsubmit }, ...children, problem, last);
+  const attributes = { class: "stack", onsubmit, onbeforeinput, oninput };
+  const element = h("form", attributes, ...children, problem, last);
   return element;
 }
 
@@ -219,22 +234,28 @@ export const empty = (name, title, text, ...actions) =>
     h("div", { class: "row" }, actions),
   );
 
+/** Close a dialog, unless it has typed text that the user wants to keep.
+ * @param {HTMLDialogElement} box */
+export async function dismiss(box) {
+  if (!hasUnsaved(box) || (await confirmDiscard())) box.close();
+}
+
 /** Open a modal dialog. It leaves the document when it closes.
  * @param {string} title @param {(Child | Child[])[]} children */
 export function dialog(title, ...children) {
   const id = newId();
-  // Make the Close button act like the Escape key: it dispatches `cancel`, and a listener can
-  // prevent the dialog from closing.
-  const cancel = () =>
-    element.dispatchEvent(new Event("cancel", { cancelable: true })) && element.close();
-  const close = button("Close", cancel, {
+  const close = button("Close", () => dismiss(element), {
     icon: "close",
     kind: "quiet",
     hideLabel: true,
   });
+  const oncancel = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    dismiss(element);
+  };
   const element = h(
     "dialog",
-    { "aria-labelledby": id, onclose: () => element.remove() },
+    { "aria-labelledby": id, oncancel, onclose: () => element.remove() },
     h("div", { class: "dialog-head" }, h("h2", { id }, title), close),
     ...children,
   );
@@ -243,18 +264,37 @@ export function dialog(title, ...children) {
   return element;
 }
 
+// Handle Escape before the browser does, which lets a page prevent only the first `cancel` in a row.
+addEventListener("keydown", (event) => {
+  if (event.key !== "Escape" || event.isComposing) return;
+  const top = [...document.querySelectorAll("dialog")].findLast((box) => box.open);
+  if (!top) return;
+  event.preventDefault();
+  dismiss(top);
+});
+
 /** Ask before something is destroyed; returns whether the user agreed.
  * @param {string} title @param {Child | Child[]} text @param {string} verb the label of the button
- * @returns {Promise<boolean>} */
-export function confirm(title, text, verb) {
+ * @param {Child} [details] shown below the text @returns {Promise<boolean>} */
+export function confirm(title, text, verb, details) {
   const cancel = button("Cancel", () => box.close());
   const agree = button(verb, () => box.close("yes"), { kind: "danger" });
-  const box = dialog(title, h("p", {}, text), h("div", { class: "row end" }, cancel, agree));
+  const buttons = h("div", { class: "row end" }, cancel, agree);
+  const box = dialog(title, h("p", {}, text), details, buttons);
   cancel.focus();
   return new Promise((resolve) =>
     box.addEventListener("close", () => resolve(box.returnValue === "yes")),
   );
 }
+
+/** Ask before typed text is lost; returns whether the user agreed. @param {string} [what] */
+export const confirmDiscard = (what = "What you have typed") =>
+  confirm("Discard your changes?", `${what} will be lost.`, "Discard");
+
+/** Make a box that shows a text in full, and scrolls if it is long.
+ * @param {string} label @param {(Child | Child[])[]} children */
+export const output = (label, ...children) =>
+  h("pre", { class: "output", tabindex: 0, role: "group", "aria-label": label }, ...children);
 
 /** Make a button that copies a text. @param {string} label @param {string} text */
 export const copyButton = (label, text) =>
@@ -277,12 +317,17 @@ export function download(name, parts) {
 }
 
 /** Run a task now, and again `ms` milliseconds after each run. Runs are skipped while the tab is
- * hidden. The task must handle its own errors.
+ * hidden, and one follows as soon as it is shown. The task must handle its own errors.
  * @param {number} ms @param {AbortSignal} signal stops the repetition @param {() =>
  *   Promise<unknown>} task */
 export async function repeat(ms, signal, task) {
   for (let isFirst = true; !signal.aborted; isFirst = false) {
     if (isFirst || !document.hidden) await task();
-    await new Promise((resolve) => setTimeout(resolve, ms));
+    const pause = new AbortController();
+    await new Promise((resolve) => {
+      setTimeout(resolve, ms);
+      document.addEventListener("visibilitychange", resolve, { signal: pause.signal });
+    });
+    pause.abort();
   }
 }

@@ -1,0 +1,148 @@
+"""No action of the console overwrites or removes a change that the operator has not seen."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.support.browsers.browser import browser as browser  # a fixture
+from tests.support.browsers.browser import expect
+from tests.support.browsers.browser import pytestmark as pytestmark
+from tests.support.browsers.console import (
+    Stored,
+    check_accessible,
+    edit,
+    press,
+    save,
+    value_of,
+)
+from tests.support.browsers.console import console as console  # a fixture
+from tests.support.browsers.console import node as node  # a fixture
+from tests.support.browsers.console import stored as stored  # a fixture
+
+
+def test_a_value_that_is_saved_during_the_confirmation_is_not_removed(stored: Stored) -> None:
+    stored.client.set("k", 1)
+    page = stored.open("data")
+    field = edit(page, "k")
+    press(page, "Remove")
+    stored.client.set("k", 2)
+    expect(field).to_have_value("2")
+    press(page, "Remove key")
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was removed")
+    assert stored.client.get("k") == 2
+    press(page, "Remove")
+    save(page, "Remove key")
+    assert stored.client.get("k") is None
+
+
+@pytest.mark.parametrize("button", ["Overwrite with mine", "Create it again"])
+def test_overwriting_replaces_only_the_value_that_the_warning_shows(
+    stored: Stored, button: str
+) -> None:
+    stored.client.set("k", 1)
+    page = stored.open("data")
+    edit(page, "k").fill("2")
+    if button == "Create it again":
+        stored.client.remove("k")
+    else:
+        theirs = {"text": "x" * 5_000, "last": 12345678901234567891}
+        stored.client.set("k", theirs)
+        shown = page.get_by_role("group", name="The new value")
+        expect(shown).to_have_text(json.dumps(theirs, indent=2))
+        check_accessible(page)
+    expect(page.get_by_role("button", name=button)).to_be_visible()
+    # The editor cannot read the next change, as on a slow network.
+    page.route("**/keys?*", lambda _: None)
+    stored.client.set("k", "unseen")
+    press(page, button)
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was written")
+    assert (stored.client.get("k"), value_of(page).input_value()) == ("unseen", "2")
+
+
+def test_a_selection_is_not_removed_if_one_of_its_keys_has_changed(stored: Stored) -> None:
+    stored.client.set_many({"a": 1, "b": 1})
+    page = stored.open("data")
+    page.get_by_label("Select all keys").check()
+    press(page, "Remove 2 selected")
+    expect(page.get_by_role("dialog")).to_be_visible()
+    stored.client.set("b", 2)
+    press(page, "Remove 2 keys")
+    expect(page.get_by_role("alert")).to_contain_text("one of these keys has changed")
+    assert stored.client.count("*") == 2
+
+
+@pytest.mark.parametrize("where", ["", "n%3D1"])
+def test_remove_all_keeps_the_keys_that_are_written_after_its_count(
+    stored: Stored, where: str
+) -> None:
+    # These names do not fit into one transaction.
+    names = [f"m/{number:04}{'x' * 200}" for number in range(1_200)]
+    stored.run(*(f'set {name} {{"n":1}}' for name in names))
+    page = stored.open("data", f"prefix=m/&where={where}")
+    press(page, "Remove all")
+    expect(page.get_by_role("dialog")).to_be_visible()
+    later = [names[0], names[1_100], "m/new"]
+    stored.client.set_many({name: {"n": 1} for name in later})
+    press(page, "Remove 1,200 keys")
+    expect(page.get_by_text("Removed 1,198 keys. Kept 3 keys")).to_be_visible()
+    assert stored.run("keys m/*") == ",".join(["keys ", *later])
+
+
+def test_newer_rules_are_shown_before_they_are_replaced(stored: Stored) -> None:
+    stored.admin.set_rules(stored.name, "# first")
+    page = stored.open("access")
+    page.get_by_label("Rules", exact=True).fill("# mine")
+    stored.admin.set_rules(stored.name, "# second")
+    press(page, "Save rules")
+    newer = page.get_by_role("group", name="The newer rules")
+    expect(newer).to_have_text("# second")
+    check_accessible(page)
+    stored.admin.set_rules(stored.name, "# third")
+    page.get_by_role("button", name="Replace").press("Enter")
+    expect(newer).to_have_text("# third")
+    assert stored.admin.get_rules(stored.name) == "# third"
+    page.get_by_role("button", name="Replace").press("Enter")
+    expect(page.get_by_text("In force", exact=True)).to_be_visible()
+    assert stored.admin.get_rules(stored.name) == "# mine"
+
+
+@pytest.mark.parametrize(
+    ("opener", "button"),
+    [("Permissions", "Save permissions"), ("New token", "Replace token"), ("Remove ann", "Remove")],
+)
+@pytest.mark.parametrize(("token", "permissions"), [("new", "r a"), ("old", "r b")])
+def test_a_user_that_has_changed_behind_a_dialog_is_left_alone(
+    stored: Stored, opener: str, button: str, token: str, permissions: str
+) -> None:
+    stored.admin.create_user(stored.name, "ann", "old", "r a")
+    page = stored.open("access", "tab=users")
+    press(page.get_by_role("row").filter(has_text="ann"), opener)
+    if token == "new":
+        stored.admin.create_user(stored.name, "ann", token)
+    else:
+        stored.admin.set_permissions(stored.name, "ann", permissions)
+    press(page, button)
+    expect(page.get_by_text("the user ann has changed meanwhile")).to_be_visible()
+    assert stored.client.command("get-permissions ann")[0].endswith(permissions)
+    stored.console.node.select(stored.name, f"ann {token}").close()
+
+
+@pytest.mark.parametrize(("name", "permissions"), [("ann", "everything"), ("all", "r a")])
+def test_a_refused_new_user_leaves_nothing_behind(
+    stored: Stored, name: str, permissions: str
+) -> None:
+    page = stored.open("access", "tab=users")
+    press(page, "New user")
+    page.get_by_label("Name", exact=True).fill(name)
+    page.get_by_role("textbox", name="Permissions").fill(permissions)
+    press(page, "Create user")
+    expect(page.get_by_role("alert")).to_be_visible()
+    assert stored.admin.users(stored.name) == []
+    assert stored.client.command(f"get-permissions {name}")[0].endswith("<Empty>")
+    page.get_by_label("Name", exact=True).fill("bob")
+    page.get_by_role("textbox", name="Permissions").fill("r a")
+    press(page, "Create user")
+    token = page.locator(".token").inner_text()
+    stored.console.node.select(stored.name, f"bob {token}").close()
