@@ -143,7 +143,7 @@ const reportWrongPage = () =>
   console.error(
     `nuntwist: ${location.pathname} is a page of the accounts server, but the application was ` +
       "loaded in its place, so nobody can sign in or out. Let your service worker and your web " +
-      "server pass /accounts/* on. With vite-plugin-pwa, set workbox.navigateFallbackDenylist.",
+      "server pass /accounts/* on. With vite-plugin-pwa, set workbox.navigateFallbackAllowlist.",
   );
 
 /** Connects to a database as the guest or the account of this browser. A page needs only one.

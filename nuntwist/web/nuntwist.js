@@ -750,22 +750,25 @@ export class Database {
     });
   }
 
-  /** Create a session, and start connecting with the current settings.
-   * @param {import("./users.js").Login} [assumed] the user to assume until the login completes */
-  #newSession(assumed) {
-    /** @type {(outcome?: Promise<void>) => void} */
-    let settle = () => {};
-    /** @type {(error: NuntwistError) => void} */
-    let refuse;
+  /** Replace `ready`, and return the functions that fulfil and reject it. */
+  #renewReady() {
+    /** @type {((outcome?: any) => void)[]} */
+    let settlers = [];
     this.ready = new Promise((resolve, reject) => {
-      settle = resolve;
-      refuse = reject;
+      settlers = [resolve, reject];
     });
     // Avoid an unhandled rejection in an application that does not await `ready`.
     this.ready.catch(() => {});
     // Code that awaits the `ready` of the previous session now awaits this one.
     this.#settleReady?.(this.ready);
-    this.#settleReady = settle;
+    this.#settleReady = settlers[0];
+    return settlers;
+  }
+
+  /** Create a session, and start connecting with the current settings.
+   * @param {import("./users.js").Login} [assumed] the user to assume until the login completes */
+  #newSession(assumed) {
+    const [settle, refuse] = this.#renewReady();
     const settings = this.#settings;
     let hasWaited = false;
     const settleIfAssumed = (status = this.status) => {
