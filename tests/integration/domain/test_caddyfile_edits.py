@@ -20,6 +20,7 @@ from tests.support.processes.ports import free_ports
 
 DOMAIN_GUIDE = (ROOT / "docs/operations/domain.md").read_text()
 NEXTJS_GUIDE = (ROOT / "docs/guide/nextjs.md").read_text()
+(NEXTJS_LINES,) = re.findall(r"(?s)```caddyfile\n(.*?)```", NEXTJS_GUIDE)
 CDN = "127.0.0.9"
 
 
@@ -40,11 +41,17 @@ class PageServer(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def site(place: Path, edit: tuple[str, str], trusted: str, sender: str) -> Iterator[httpx.Client]:
-    """Run Caddy with an edited file in front of a node, and yield a client at ``sender``."""
+def site(
+    place: Path, edit: tuple[str, str], trusted: str, sender: str, directive: str = ""
+) -> Iterator[httpx.Client]:
+    """Run Caddy with an edited file in front of a node, and yield a client at ``sender``.
+
+    :param directive: a line for each block ``reverse_proxy``.
+    """
     (port,) = free_ports(1)
     text = domain_files(f"localhost:{port}", "app", has_accounts=True, tls_internal=True)
-    (place / "edited").write_text(text["Caddyfile"].replace(*edit))
+    edited = text["Caddyfile"].replace(*edit)
+    (place / "edited").write_text(re.sub(r"reverse_proxy .* \{\n", rf"\g<0>{directive}\n", edited))
     with served(AccountsServer) as accounts:
         variables = {
             "NUN_ACCOUNTS_PROXY": "on",
@@ -61,22 +68,24 @@ def site(place: Path, edit: tuple[str, str], trusted: str, sender: str) -> Itera
 
 
 @pytest.mark.parametrize(("sender", "visitor"), [(CDN, "203.0.113.7"), ("127.0.0.8", "127.0.0.8")])
-def test_the_accounts_server_sees_the_visitors_behind_a_cdn(
+def test_the_accounts_server_and_nextjs_see_the_visitors_behind_a_cdn(
     tmp_path: Path, sender: str, visitor: str
 ) -> None:
     guide = DOMAIN_GUIDE.replace("192.0.2.0/24", f"{CDN}/32")
     (directive,) = re.findall(r"trusted_proxies .*", guide)
     (trusted,) = re.findall(r"NUN_TRUSTED_PROXIES=(.*)", guide)
-    edit = "lb_try_duration", f"{directive}\nlb_try_duration"
-    with site(tmp_path, edit, trusted, sender) as web:
-        headers = {"X-Forwarded-For": "198.51.100.1, 203.0.113.7"}
-        assert web.get("/accounts/login/", headers=headers).json() == visitor
+    with served(AccountsServer) as pages:
+        blocks = NEXTJS_LINES.replace("127.0.0.1:3000", pages) + "reverse_proxy"
+        edit = "\treverse_proxy", blocks
+        with site(tmp_path, edit, trusted, sender, directive) as web:
+            headers = {"X-Forwarded-For": "198.51.100.1, 203.0.113.7"}
+            assert web.get("/accounts/login/", headers=headers).json() == visitor
+            assert visitor in web.get("/", headers=headers).json()
 
 
 def test_nextjs_gets_the_pages_and_the_node_keeps_its_paths(tmp_path: Path) -> None:
-    (lines,) = re.findall(r"(?s)```caddyfile\n(.*?)```", NEXTJS_GUIDE)
     with served(PageServer) as pages:
-        edit = "\treverse_proxy", lines.replace("127.0.0.1:3000", pages) + "\treverse_proxy"
+        edit = "\treverse_proxy", NEXTJS_LINES.replace("127.0.0.1:3000", pages) + "\treverse_proxy"
         with site(tmp_path, edit, "127.0.0.1", "127.0.0.8") as web:
             assert web.get("/").text == web.get("/me").text == "rendered"
             assert web.get("/accounts/login/").json() == "127.0.0.8"
