@@ -21,6 +21,7 @@ from tests.support.processes.harness import (
     Process,
     clean_environment,
     local_password,
+    wait_until,
 )
 
 
@@ -81,7 +82,8 @@ def test_a_link_with_the_local_password_signs_in(browser: Any, tmp_path: Path) -
         # The second time, the link only changes the fragment of a page that shows the form.
         for _ in range(2):
             page.goto(f"{console.url}#password={local_password()}")
-            page.get_by_role("button", name="Sign out").click()
+            # Two clicks could follow each other so fast that they count as a double click.
+            page.get_by_role("button", name="Sign out").press("Enter")
             expect(page.get_by_text("~/.config/nuntwist/password")).to_be_visible()
             assert local_password() not in page.url
         console.context.close()
@@ -124,7 +126,19 @@ def test_writes_that_another_page_has_left_are_not_sent_as_the_admin(console: Co
         WebSocket.prototype.send = () => {};
         db.set("forged", 1);
     }"""
+    count_stored = """async () => {
+        const resultOf = (request) => new Promise((resolve) => {
+            request.onsuccess = () => resolve(request.result);
+        });
+        const database = await resultOf(indexedDB.open("nuntwist outbox"));
+        return resultOf(database.transaction("writes").objectStore("writes").count());
+    }"""
+    count_locks = "async () => (await navigator.locks.query()).held.length"
     page.evaluate(as_admin, [USER, PASSWORD, True])
+    # A busy browser may end a page before it has stored a write, and may release its lock late.
+    wait_until(lambda: page.evaluate(count_stored) > 0, "the stored write")
+    page.reload()
+    wait_until(lambda: page.evaluate(count_locks) == 0, "the release of the write")
     console.open("data?db=planted", page)
     expect(page.locator(".footer")).to_contain_text("key")
     assert "<Empty>" in console.node.post("use-db planted tok; get forged")
