@@ -116,10 +116,12 @@ class Shell {
     fill(root, h("div", { class: "shell" }, sidebar, this.#main));
     session.admin.onstatus = (status) =>
       status === "refused" ? end("The node no longer accepts this password.") : this.#showStatus();
+    session.admin.onproblem = () => this.#showStatus();
     session.onrefresh = () => {
       this.#showDatabases();
       if (!session.has(this.#database)) this.#showMissing();
-      else if (!this.#shown) this.#route();
+      // The view would cover a dialog that has stayed open with typed text.
+      else if (!this.#shown && !hasUnsaved(document.body)) this.#route();
       this.#showStatus();
     };
     addEventListener("hashchange", (event) => this.#navigate(event.oldURL), { signal });
@@ -171,10 +173,13 @@ class Shell {
   #trouble() {
     const { admin, replicaSet } = this.#session;
     const lost = "The connection to the node is lost. Reconnecting…";
-    if (admin.status === "offline") return lost;
+    const why = replicaSet.not_serving ?? "see its server log";
+    const unavailable = `The node responds, but is unavailable: ${why}.`;
+    // The client is also offline if its node responds, but has no primary or has lost its engine.
+    if (admin.status === "offline") return admin.problem === "unavailable" ? unavailable : lost;
     if (this.#isSilent) return "The node does not respond.";
     if (!this.#shown?.view.needsDatabase) return undefined;
-    if (replicaSet.not_serving) return explain(replicaSet.not_serving);
+    if (replicaSet.not_serving) return unavailable;
     return this.#db?.status === "offline" ? lost : undefined;
   }
 

@@ -61,6 +61,20 @@ def test_a_killed_node_is_not_shown_as_a_connected_primary(
         expect(banner).to_be_empty()
 
 
+def test_a_node_without_a_majority_is_not_a_lost_connection(
+    console: Console, tmp_path: Path
+) -> None:
+    with Nodes(tmp_path, 2) as nodes:
+        primary = nodes.form()
+        console.node = nodes.processes[1 - primary]
+        page = console.open("node")
+        banner = page.locator(".banner")
+        nodes.kill(primary)
+        expect(banner).to_contain_text("The node responds, but is unavailable: no primary is known")
+        nodes.kill(1 - primary)
+        expect(banner).to_contain_text("The connection to the node is lost")
+
+
 def test_another_node_is_linked_only_if_it_differs_in_the_host_alone(console: Console) -> None:
     cases = [
         ("https://a:3013/console#/node", "a:3014", "b:3014", "https://b:3013/console#/node"),
@@ -94,6 +108,24 @@ def test_a_save_to_a_hung_node_has_an_unknown_outcome(stored: Stored, node: Proc
     expect(page.get_by_role("alert")).to_have_count(0)
     expect(in_force).to_be_visible()
     save(page, "Cancel")
+
+
+def test_the_states_of_a_hung_node_are_unknown_until_it_responds(
+    stored: Stored, node: Process
+) -> None:
+    stored.admin.set_rules(stored.name, OPEN)
+    live, rules = stored.open("live"), stored.open("access")
+    rules.get_by_label("Key or pattern").fill("notes/1")
+    press(rules, "Check")
+    claims = [live.get_by_text("Listening"), rules.locator("form .notice.good")]
+    for claim in claims:
+        expect(claim).to_be_visible()
+    with hung(node):
+        for claim in claims:
+            expect(claim).to_have_count(0)
+        expect(live.locator(".footer")).to_contain_text("Unknown")
+    for claim in claims:
+        expect(claim).to_be_visible()
 
 
 def test_the_error_of_a_gateway_is_an_unknown_outcome(stored: Stored) -> None:

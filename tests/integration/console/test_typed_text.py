@@ -110,3 +110,12 @@ def test_the_editor_keeps_typed_text_when_its_database_is_dropped(stored: Stored
     stored.admin.drop_database(stored.name)
     expect(page.get_by_text("No such database", exact=True)).to_be_visible()
     expect(field).to_have_value("2")
+    # When the database is back, no second editor of the key covers the text.
+    stored.console.node.create(stored.name)
+    stored.console.node.create("witness")
+    expect(page.locator("option", has_text="witness")).to_have_count(1)
+    expect(page.locator("dialog")).to_have_count(1)
+    expect(field).to_have_value("2")
+    press(page, "Cancel")
+    answer(page, "Discard")
+    expect(page.get_by_text("No keys yet")).to_be_visible()

@@ -10,6 +10,7 @@ from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.console import (
+    PHONE,
     Stored,
     check_accessible,
     edit,
@@ -56,8 +57,10 @@ def test_overwriting_replaces_only_the_value_that_the_warning_shows(
     # The editor cannot read the next change, as on a slow network.
     page.route("**/keys?*", lambda _: None)
     stored.client.set("k", "unseen")
+    page.set_viewport_size(PHONE)
     press(page, button)
     expect(page.get_by_role("alert")).to_contain_text("Nothing was written")
+    expect(page.get_by_role("alert")).to_be_in_viewport(ratio=0.9)
     assert (stored.client.get("k"), value_of(page).input_value()) == ("unseen", "2")
 
 
@@ -71,6 +74,35 @@ def test_a_selection_is_not_removed_if_one_of_its_keys_has_changed(stored: Store
     press(page, "Remove 2 keys")
     expect(page.get_by_role("alert")).to_contain_text("one of these keys has changed")
     assert stored.client.count("*") == 2
+
+
+def test_a_selection_is_not_removed_if_a_key_changes_before_the_confirmation_opens(
+    stored: Stored,
+) -> None:
+    stored.client.set_many({"a": {"long": 12345678901234567891}, "b": 1})
+    stored.run("set c plain text")
+    page = stored.open("data")
+    page.get_by_label("Select all keys").check()
+    # The requests are held back, as on a slow network.
+    release = page.evaluate_handle(
+        """() => {
+            const { send } = WebSocket.prototype;
+            const held = [];
+            WebSocket.prototype.send = function (text) { held.push([this, text]); };
+            return () => {
+                WebSocket.prototype.send = send;
+                for (const [socket, text] of held) socket.send(text);
+            };
+        }"""
+    )
+    press(page, "Remove 3 selected")
+    stored.client.set("b", "unseen")
+    release.evaluate("(release) => release()")
+    expect(page.get_by_text("one of these keys has changed")).to_be_visible()
+    expect(page.get_by_role("cell", name="unseen")).to_be_visible()
+    page.get_by_role("button", name="Remove 3 selected").press("Enter")
+    save(page, "Remove 3 keys")
+    assert stored.client.count("*") == 0
 
 
 @pytest.mark.parametrize("where", ["", "n%3D1"])

@@ -36,7 +36,7 @@ function verdictNotice({ link }, { allowed, template, reason }, showRule) {
   const rule = template && h("a", { href: link("access", { template }), onclick }, "Show the rule");
   const why = allowed ? ["The rule says ", h("code", {}, reason), "."] : explain(reason);
   const title = h("strong", {}, allowed ? "Allowed. " : "Refused. ");
-  return notice(allowed ? "good" : "warn", current(h("span", {}, title, why, " ", rule)));
+  return current(notice(allowed ? "good" : "warn", title, why, " ", rule));
 }
 
 /** Make the box for the verdict. It asks the node again and again, because a verdict changes with

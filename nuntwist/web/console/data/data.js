@@ -172,7 +172,8 @@ class Data {
 
   async #removeKeys() {
     const keys = this.#table?.selected ?? [];
-    if (keys.length) return removeKeys(this.#context, keys);
+    const selected = [...(this.#page?.entries ?? [])].filter(([key]) => keys.includes(key));
+    if (keys.length) return removeKeys(this.#context, selected);
     const { prefix, where } = this.#place;
     // Stop the live updates during the removal, because redrawing the table after each transaction
     // would take longer than the removal itself.

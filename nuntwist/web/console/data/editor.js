@@ -19,6 +19,7 @@ import {
   isCancelled,
   notice,
   output,
+  showError,
   submitButton,
   toast,
 } from "../ui/ui.js";
@@ -220,21 +221,13 @@ export class Editor {
     this.#newer = entry;
   }
 
-  /** Show an error inside the form, because a toast would be hidden behind the panel.
-   * @param {any} [error] Without one, the shown error is cleared. */
-  #showError(error) {
-    if (error && !this.#panel.open) return toast(explain(error), "bad");
-    const place = /** @type {Element} */ (this.#form.querySelector(":scope > .problem"));
-    fill(place, error && notice("bad", explain(error)));
-  }
-
   /** @param {Entry} entry */
   #take(entry) {
     this.#base = entry;
     this.#box.set(entry?.json ?? "{}");
     this.#box.element.inert = false;
     this.#showNotice();
-    this.#showError();
+    showError(this.#form);
   }
 
   /** Send a `set` or `remove` request over REST, and close the editor if it succeeds.
@@ -268,12 +261,13 @@ export class Editor {
   async #remove() {
     // The editor follows the key behind the dialog, where the user does not see it change.
     const seen = this.#newer === undefined ? this.#base : this.#newer;
-    if (!seen) return this.#showError(new Error("There is no value to remove"));
+    if (!seen) return showError(this.#form, new Error("There is no value to remove"));
     const text = [h("code", {}, this.#key), " and its value are removed. This cannot be undone."];
     if (!(await confirm("Remove this key?", text, "Remove key"))) return;
     await this.#write("remove", { if_version: seen.version }).then(
       () => toast("Removed."),
-      (error) => this.#showError(error),
+      // A toast would be hidden behind the panel.
+      (error) => showError(this.#form, error),
     );
   }
 }

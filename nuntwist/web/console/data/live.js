@@ -2,6 +2,7 @@
 
 import { fill, h, icon } from "../ui/dom.js";
 import { dated, preview } from "../ui/json.js";
+import { current, hasWithdrawn } from "../ui/outdated.js";
 import {
   badge,
   button,
@@ -12,6 +13,7 @@ import {
   heading,
   input,
   number,
+  repeat,
 } from "../ui/ui.js";
 
 /** @import { Context, View } from "../views.js" */
@@ -22,6 +24,8 @@ import {
 const MAX_EVENTS = 200;
 /** The list is drawn at most this often. */
 const DRAW_MS = 150;
+/** How soon the state is shown again when a silent node responds. */
+const REFRESH_MS = 1_000;
 const TONES = /** @type {const} */ ({
   set: "good",
   removed: "bad",
@@ -70,7 +74,7 @@ class Live {
   /** @param {Context} context */
   constructor(context) {
     this.#context = context;
-    const { root, params, link } = context;
+    const { root, params, link, signal } = context;
     this.#pattern = params.get("pattern") || "*";
     const pattern = input({
       value: this.#pattern,
@@ -119,6 +123,7 @@ class Live {
     );
     this.#listen();
     this.#draw();
+    repeat(REFRESH_MS, signal, async () => hasWithdrawn(this.#state) && this.#draw());
   }
 
   #listen() {
@@ -203,7 +208,7 @@ class Live {
     const { all, undrawn } = this.#counts;
     this.#table.hidden = !this.#rows.childElementCount;
     this.#nothing.hidden = !this.#table.hidden;
-    const running = this.#isListening ? badge("Listening", "good") : badge("Connecting");
+    const running = this.#isListening ? current(badge("Listening", "good")) : badge("Connecting");
     fill(this.#state, this.#isPaused ? badge("Paused", "warn") : running);
     fill(
       this.#summary,

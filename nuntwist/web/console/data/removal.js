@@ -107,16 +107,17 @@ function askAndRemove(context, total, details, step) {
 }
 
 /** Remove the given keys in one transaction, after asking for confirmation.
- * @param {Context} context @param {string[]} keys */
-export async function removeKeys(context, keys) {
-  // The table has no versions. It shows each change before a later response arrives, so these are
-  // the versions of the values that it shows when the dialog opens.
-  /** @param {string} key @returns {Promise<Entry>} */
-  const entryOf = async (key) => {
-    const { version } = await read((signal) => context.db.request("get", { key }, { signal }));
-    return { key, version };
+ * @param {Context} context @param {[key: string, value: any][]} shown as the table shows them */
+export async function removeKeys(context, shown) {
+  // The table has no versions, and may be out of date.
+  /** @param {[string, any]} row @returns {Promise<Entry>} */
+  const entryOf = async ([key, value]) => {
+    const stored = await read((signal) => context.db.request("get", { key }, { signal }));
+    const hasChanged = JSON.stringify(stored.value) !== JSON.stringify(value);
+    if (stored.version && hasChanged) throw changedMeanwhile("one of these keys");
+    return { key, version: stored.version };
   };
-  const entries = (await Promise.all(keys.map(entryOf))).filter(({ version }) => version);
+  const entries = (await Promise.all(shown.map(entryOf))).filter(({ version }) => version);
   if (!entries.length) return toast(NONE_LEFT);
   const names = entries.slice(0, MAX_NAMED).map(({ key }) => clipped(key));
   const others = entries.length > MAX_NAMED && `and ${number(entries.length - MAX_NAMED)} more`;

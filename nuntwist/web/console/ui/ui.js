@@ -125,25 +125,33 @@ export function clipped(text, title = text) {
   return h("code", { class: "clipped", title }, head, letters.slice(-TAIL).join(""));
 }
 
+/** Show an error above the last child of a form, and scroll to it. A form that has left the
+ * document gets a toast instead.
+ * @param {HTMLFormElement} element @param {any} [error] Without one, the shown error is cleared. */
+export function showError(element, error) {
+  const place = /** @type {Element} */ (element.querySelector("[data-error]"));
+  fill(place, error && notice("bad", explain(error)));
+  if (!error) return;
+  if (element.isConnected) place.scrollIntoView({ block: "nearest" });
+  else toast(explain(error), "bad");
+}
+
 /** Make a form. It accepts no input and no submission while `submit` is running. If `submit` fails,
  * the error is shown above the last child, which usually has the buttons.
  *
  * Typed text counts as unsaved until `submit` succeeds, except in a field with `data-disposable`.
  * @param {() => unknown} submit @param {(Child | Child[])[]} children */
 export function form(submit, ...children) {
-  const problem = h("div", { class: "problem" });
   const onsubmit = async (/** @type {Event} */ event) => {
     event.preventDefault();
     if (element.ariaBusy) return;
     element.ariaBusy = "true";
-    fill(problem);
+    showError(element);
     try {
       await submit();
       markUnsaved(element, false);
     } catch (error) {
-      if (isCancelled(error)) return;
-      if (element.isConnected) fill(problem, notice("bad", explain(error)));
-      else toast(explain(error), "bad");
+      if (!isCancelled(error)) showError(element, error);
     } finally {
       element.ariaBusy = null;
     }
@@ -155,6 +163,7 @@ export function form(submit, ...children) {
     if (isText && !control.closest("[data-disposable]")) markUnsaved(element, true);
   };
   const last = children.pop();
+  const problem = h("div", { class: "problem", "data-error": true });
   const attributes = { class: "stack", onsubmit, onbeforeinput, oninput };
   const element = h("form", attributes, ...children, problem, last);
   return element;
