@@ -52,7 +52,9 @@ def site(
     else:
         assert nun_db("init", *options, str(project)).returncode == 0
     rules = project / "rules.toml"
-    rules.write_text(rules.read_text().replace("maxLength = 280", "maxLength = 10"))
+    with_short_notes = rules.read_text().replace("maxLength = 280", "maxLength = 10")
+    bans = 'banned = ["exists deleted/{me}", "exists bans/{me}"]'
+    rules.write_text(re.sub("banned = .*", bans, with_short_notes))
     with Dev(project) as dev:
         (token,) = re.findall(r"for back ends: (\S+)", dev.printed())
         with connect(dev.url, "app", token=token) as db:
@@ -158,6 +160,21 @@ def test_a_note_stays_in_the_form_until_the_user_is_known_and_is_added_once(
     assert sorted(site.texts()) == ["last", "milk", "tea"]
 
 
+def test_a_page_on_a_weak_signal_says_so_and_keeps_a_note_through_a_reload(
+    page: Any, site: Site, network: FaultProxy
+) -> None:
+    open_with_a_note(page, site)
+    network.switch("delays")
+    page.reload()
+    submit(page, NOTE, "milk")
+    expect(page.locator("#connection")).to_contain_text("Connecting…")
+    wait_until_stored(page, "outbox", "milk")
+    page.reload()
+    network.switch("open")
+    expect(page.get_by_role("listitem")).to_have_text(["milk", "first"])
+    expect(page.locator("#connection")).to_be_empty()
+
+
 def test_all_of_500_notes_are_reachable_and_the_own_can_be_deleted(page: Any, site: Site) -> None:
     open_with_a_note(page, site)
     ((key, first),) = site.db.query("notes/*").items()
@@ -214,3 +231,23 @@ def test_a_sign_out_asks_before_it_discards_text(
     sign_out.click()
     expect(page.get_by_role("button", name="Sign Out")).to_be_visible()
     assert site.texts() == ["first", "typed"]
+
+
+@with_accounts
+def test_a_deletion_that_fails_is_explained_and_can_be_repeated(page: Any, site: Site) -> None:
+    page.on("dialog", lambda dialog: dialog.accept())
+    open_with_a_note(page, site)
+    sign_in(page, "cem@example.com", printed_codes(site.dev))
+    page.route("**/accounts/delete", lambda route: route.abort(), times=1)
+    click(page, "Delete my account")
+    expect(page.get_by_role("alert")).to_have_text("That did not work. Please try again.")
+
+    (key,) = site.db.query("notes/*")
+    user = key.split("/")[1]
+    site.db.set(f"bans/{user}", True)
+    click(page, "Delete my account")
+    expect(page.get_by_role("alert")).to_contain_text("Ask the operator of this site.")
+    site.db.remove(f"bans/{user}")
+    click(page, "Delete my account")
+    expect(page.get_by_text("You are a guest.")).to_be_visible()
+    assert site.texts() == []

@@ -1,11 +1,11 @@
 import { hasUnsentText, textForm } from "./form.js";
 import { button, element, find, noteItem, watchList } from "./parts.js";
-import { showFailure, showOutcome, showProblem } from "./parts.js";
+import { showConnection, showFailure, showOutcome } from "./parts.js";
 import { Accounts } from "/nuntwist-accounts.js";
 
 const accounts = new Accounts({ database: "app" });
 const { db } = accounts;
-db.onproblem = showProblem;
+showConnection(db);
 db.onerror = showFailure; // This gets the failures of writes from before a reload.
 
 // While the status is "loading", the page does not know yet who the user is.

@@ -1,9 +1,9 @@
 import { connect } from "/nuntwist.js";
 import { textForm } from "./form.js";
-import { find, noteItem, showFailure, showOutcome, showProblem, watchList } from "./parts.js";
+import { find, noteItem, showConnection, showFailure, showOutcome, watchList } from "./parts.js";
 
 const db = connect({ database: "app" });
-db.onproblem = showProblem;
+showConnection(db);
 db.onerror = showFailure; // This gets the failures of writes from before a reload.
 
 // A watch calls its function now, and again after each change by any visitor.

@@ -9,6 +9,9 @@ const PROBLEMS = {
   no_token: "The sign-in service is not available. Trying again…",
   login_refused: "The server does not accept your login at the moment.",
 };
+// On a weak signal, the first attempt to connect hangs, and the lists stay empty meanwhile.
+const SLOW = "Connecting… What you add now is sent as soon as the server responds.";
+const SLOW_MS = 2000;
 
 // Why a request has failed. The message of such an error is written for you, not for your users.
 const FAILURES = {
@@ -22,11 +25,17 @@ const FAILURES = {
 
 export const find = (selector) => document.querySelector(selector);
 
-export function showProblem(problem) {
-  find("#connection").textContent = PROBLEMS[problem] ?? "";
+export function showConnection(db) {
+  function show() {
+    find("#connection").textContent = PROBLEMS[db.problem] ?? (db.status === "connecting" ? SLOW : "");
+  }
+  db.on("problem", show);
+  db.on("status", show);
+  setTimeout(show, SLOW_MS);
 }
 
-function explain({ kind, message, data }) {
+function explain({ name, kind, message, data }) {
+  if (name === "Error") return message; // The accounts server writes its messages for users.
   // These two are your own words: the `message` of a requirement, and that of `Refused(reason)`.
   if (kind === "forbidden" && data.reason) return data.reason;
   if (kind === "invalid" && !data.template) return message;

@@ -1,6 +1,6 @@
 // The parts of the page that do not depend on its data: messages, and the pieces of a list.
 import type { NuntwistError } from "nuntwist";
-import { useProblem } from "nuntwist/react";
+import { useProblem, useStatus } from "nuntwist/react";
 import { type ReactNode, useEffect, useState } from "react";
 import { db } from "./db";
 
@@ -13,6 +13,9 @@ const PROBLEMS = {
   no_token: "The sign-in service is not available. Trying again…",
   login_refused: "The server does not accept your login at the moment.",
 };
+// On a weak signal, the first attempt to connect hangs, and the lists stay empty meanwhile.
+const SLOW = "Connecting… What you add now is sent as soon as the server responds.";
+const SLOW_MS = 2000;
 
 // Why a request has failed. The message of such an error is written for you, not for your users.
 const FAILURES: Record<string, string> = {
@@ -26,14 +29,21 @@ const FAILURES: Record<string, string> = {
 
 export function ConnectionProblem() {
   const problem = useProblem(db);
+  const status = useStatus(db);
+  const [isLate, setIsLate] = useState(false);
+  useEffect(() => {
+    const timer = setTimeout(() => setIsLate(true), SLOW_MS);
+    return () => clearTimeout(timer);
+  }, []);
   return (
     <div id="connection" role="status">
-      {problem && PROBLEMS[problem]}
+      {problem ? PROBLEMS[problem] : isLate && status === "connecting" && SLOW}
     </div>
   );
 }
 
-function explain({ kind, message, data }: NuntwistError) {
+function explain({ name, kind, message, data }: NuntwistError) {
+  if (name === "Error") return message; // The accounts server writes its messages for users.
   // These two are your own words: the `message` of a requirement, and that of `Refused(reason)`.
   if (kind === "forbidden" && data.reason) return data.reason;
   if (kind === "invalid" && !data.template) return message;
