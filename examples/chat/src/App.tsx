@@ -4,19 +4,25 @@ import { type SyntheticEvent, useEffect, useState } from "react";
 import type { Schema } from "../schema";
 import { accounts, db, deleteAccount, getToken } from "./db";
 import { hasDrafts, replaceDrafts } from "./drafts";
-import { Card, explain, TextForm, useBrowser, useOnline } from "./parts";
+import { Card, explain, TextForm, Unsaved, useBrowser, useOnline } from "./parts";
 import { Room } from "./Room";
 import { Sidebar } from "./Sidebar";
 
-export function App() {
+export const App = () => (
+  <>
+    <Status />
+    <View />
+  </>
+);
+
+function View() {
   const { user } = useUser(db);
   const profile = useWatch(db, user ? `users/${user}` : null);
-  return (
-    <>
-      <Status />
-      {profile.data ? <Chat name={profile.data.name} /> : user && !profile.loading && <Welcome />}
-    </>
-  );
+  if (profile.data) return <Chat name={profile.data.name} />;
+  // Anyone may read a name, except a user whom `delete_account` has banned.
+  if (profile.error?.kind === "forbidden") return <Deleted />;
+  if (!user || profile.loading) return <main className="centre"><p className="hint">Loading…</p></main>;
+  return <Welcome />;
 }
 
 function Chat({ name }: { name: string }) {
@@ -74,7 +80,7 @@ function AccountLinks({ accounts }: { accounts: Accounts<Schema> }) {
   );
 }
 
-function Account({ name }: { name: string }) {
+function DeleteButton() {
   const isOnline = useOnline();
   const [isDeleting, setIsDeleting] = useState(false);
   async function onDelete() {
@@ -84,6 +90,19 @@ function Account({ name }: { name: string }) {
     replaceDrafts({});
     location.hash = "";
   }
+  return <button className="danger" disabled={!isOnline || isDeleting} onClick={onDelete}>{isDeleting ? "Deleting…" : "Delete my account"}</button>;
+}
+
+/** The view of a user whose deletion was interrupted, or was made on another device. */
+const Deleted = () => (
+  <Card title="Your data is deleted">
+    <p>If you have deleted your account on another device, reload this page. If the deletion was interrupted, finish it here.</p>
+    <Unsaved includes={() => true} />
+    <DeleteButton />
+  </Card>
+);
+
+function Account({ name }: { name: string }) {
   return (
     <Card title="Your account">
       <TextForm label="Your name" draft="users/" maxLength={30} initial={name} onText={setName}>
@@ -91,7 +110,7 @@ function Account({ name }: { name: string }) {
       </TextForm>
       {accounts && <AccountLinks accounts={accounts} />}
       <p>Deleting your account removes your name, your messages and your images from all rooms. Text in shared notes stays.</p>
-      <button className="danger" disabled={!isOnline || isDeleting} onClick={onDelete}>{isDeleting ? "Deleting…" : "Delete my account"}</button>
+      <DeleteButton />
       <a href="#">Back to your rooms</a>
     </Card>
   );

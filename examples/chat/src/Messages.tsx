@@ -9,6 +9,7 @@ import { Avatar, IconButton, Name, Unsaved, useOnline } from "./parts";
 
 const PAGE_SIZE = 30;
 const GROUP_MS = 5 * 60 * 1000;
+const NOT_LOADED = "Some messages cannot be loaded at the moment.";
 
 type Props = { room: string; isModerator: boolean };
 
@@ -30,7 +31,7 @@ function History(props: Props) {
   const { items, status, error, fromCache, loadMore } = usePages(db, "history", { room: props.room }, { size: PAGE_SIZE });
   const { data, pending } = useLatest(props.room);
   const isOnline = useOnline();
-  if (!data) return <p className="hint">{error?.message ?? "Loading…"}</p>;
+  if (!data) return <p className="hint">{error ? NOT_LOADED : "Loading…"}</p>;
   const latest = Array.from(data, ([key, { text, at, edited, file }]) => ({ key, text, at, edited: !!edited, has_image: !!file }));
   // A cached page can be older than the cached live query, which would leave a gap between them.
   const older = fromCache || !latest.length ? [] : items.filter((item) => !data.has(item.key) && isBefore(item, latest[0]));
@@ -39,7 +40,7 @@ function History(props: Props) {
   const hasField = (name: string) => name === composer || messages.some(({ key }) => key === name);
   return (
     <>
-      {error && <p className="hint">{error.message}</p>}
+      {error && <p className="hint">{NOT_LOADED}</p>}
       {status === "exhausted" ? (
         <p className="hint">This is the beginning of the room.</p>
       ) : (

@@ -1,5 +1,5 @@
 import { useWatch } from "nuntwist/react";
-import { useEffect } from "react";
+import { useEffect, useState } from "react";
 import { Composer } from "./Composer";
 import { db, idsOf, join } from "./db";
 import { Messages, useLatest } from "./Messages";
@@ -18,12 +18,18 @@ export function Room({ room, code, panel }: Props) {
 function Invitation({ room, code }: Props) {
   const { data: name, loading } = useWatch(db, code ? `invites/${room}/${code}` : null);
   const isOnline = useOnline();
-  const onJoin = () => code && join(room, code).then(() => location.replace(link({ room })));
+  const [isJoining, setIsJoining] = useState(false);
+  async function onJoin() {
+    if (!code) return;
+    setIsJoining(true);
+    await join(room, code).finally(() => setIsJoining(false));
+    location.replace(link({ room }));
+  }
   if (loading) return <main />;
   return (
     <Card title={name ? `You are invited to ${name}` : "This room is private"}>
       <p>{name ? "Its members will see your name." : "Ask one of its moderators for a new invitation."}</p>
-      {name && <button className="primary" disabled={!isOnline} onClick={onJoin}>Join the room</button>}
+      {name && <button className="primary" disabled={!isOnline || isJoining} onClick={onJoin}>Join the room</button>}
       <a href="#">Back to your rooms</a>
     </Card>
   );

@@ -20,7 +20,7 @@ export function Sidebar({ current }: { current?: string }) {
         <IconButton icon="plus" label="Create the room" />
       </TextForm>
       <div className="rooms">
-        {error && <p className="hint">{error.message}</p>}
+        {error && <p className="hint">Your rooms cannot be loaded at the moment.</p>}
         {rooms?.map(({ room, name, preview, unread, has_more }) => (
           <a key={room} className="entry" href={link({ room })} aria-current={room === current}>
             <Tile id={room} name={name} kind="room" />

@@ -43,8 +43,8 @@ const FAILURES: Record<string, string> = {
 };
 
 /** Say why a request has failed. The node's own messages are written for developers. */
-export function explain({ kind, message, data }: Partial<NuntwistError>) {
-  if (!kind) return message;
+export function explain({ name, kind = "internal", message, data }: Partial<NuntwistError>) {
+  if (name === "Error") return message; // The chat or the accounts server has written it for users.
   if (kind === "forbidden" && data.reason) return data.reason;
   return FAILURES[kind] ?? "That did not work. Please try again.";
 }

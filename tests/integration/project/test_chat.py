@@ -449,6 +449,31 @@ def test_refused_texts_come_back_and_overwrite_nothing(
         expect(page.get_by_text("Not saved: Newer")).to_be_visible()
 
 
+def test_a_double_click_acts_once(public: Path, open_page: Open, tmp_path: Path) -> None:
+    with started(tmp_path, public) as (port, db), closing(FaultProxy(port)) as network:
+        ann = open_page(f"http://127.0.0.1:{port}/chat/public/")
+        submit(ann, "Your name", "Ann")
+        submit(ann, "New room", "Design")
+        follow(ann, "People")
+        click(ann, "Create a link")
+        invitation = ann.get_by_label("Link of the invitation").input_value()
+        ben = open_page(invitation.replace(str(port), str(network.port)))
+        submit(ben, "Your name", "Ben")
+        join_button = ben.get_by_role("button", name="Join the room")
+        expect(join_button).to_be_enabled()
+        network.switch("delays")
+        join_button.click()
+        expect(join_button).to_be_disabled()
+        network.switch("open")
+
+        # "Demote" takes the place of "Promote" between the two clicks.
+        ann.get_by_role("button", name="Promote").dblclick(delay=100)
+        submit(ann, "Message", "Done")
+        expect(message(ben, "Done")).to_be_visible()
+        room = ann.url.partition("room=")[2].partition("&")[0]
+        assert db.count(f"moderators/{room}/*") == 2
+
+
 LINKS = {
     "https://en.wikipedia.org/wiki/Python_(language)": [
         "https://en.wikipedia.org/wiki/Python_(language)"
@@ -516,17 +541,23 @@ def test_a_user_of_an_identity_provider_shares_and_deletes_an_account_across_dev
             expect(phone.get_by_role("link", name="Your account")).to_contain_text("Anna")
 
 
-def test_with_accounts_a_sign_out_asks_before_it_discards_a_draft(
-    public: Path, browser: Any, tmp_path: Path
-) -> None:
-    project = tmp_path / "chat"
+@pytest.fixture(scope="module")
+def with_accounts(public: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The chat as a project with accounts, as its README describes."""
+    project = tmp_path_factory.mktemp("accounts") / "chat"
     shutil.copytree(
         EXAMPLES / "chat", project, ignore=shutil.ignore_patterns("node_modules", "vite.*")
     )
     (project / "rules.toml").write_text(re.sub("anonymous = .*", "[auth.accounts]", RULES))
     build = ("npx", "vite", "build", "--emptyOutDir", f"--outDir={project / 'public'}")
     run(public / "chat", *build, VITE_ACCOUNTS="on")
-    with Dev(project, options=["--db=chat"]) as dev, browser.new_page() as page:
+    return project
+
+
+def test_with_accounts_a_sign_out_asks_before_it_discards_a_draft(
+    with_accounts: Path, browser: Any
+) -> None:
+    with Dev(with_accounts, options=["--db=chat"]) as dev, browser.new_page() as page:
         page.set_default_timeout(SECONDS * 1000)
         page.goto(dev.url)
         # The forms of the accounts server must load although the service worker is in control.
@@ -542,6 +573,28 @@ def test_with_accounts_a_sign_out_asks_before_it_discards_a_draft(
         click(page, "Sign Out")
         expect(page.get_by_text("You are a guest.")).to_be_visible()
         expect(page.get_by_label("Your name")).to_have_value("")
+
+
+def test_with_accounts_an_interrupted_deletion_can_be_finished(
+    with_accounts: Path, open_page: Open
+) -> None:
+    with Dev(with_accounts, options=["--db=chat"]) as dev:
+        page = open_page(dev.url)
+        sign_in(page, "ben@example.com", printed_codes(dev))
+        submit(page, "Your name", "Ben")
+        submit(page, "New room", "Design")
+        page.get_by_label("Message", exact=True).fill("Half a thought")
+        # The function runs, but the accounts server does not go on to delete the account.
+        grant = page.evaluate(
+            "fetch('/accounts/token', { method: 'POST' }).then((response) => response.json())"
+        )
+        with connect(dev.url, "chat", token=grant["token"]) as db:
+            db.call("delete_account")
+        expect(page.get_by_role("heading", name="Your data is deleted")).to_be_visible()
+        page.reload()
+        expect(page.get_by_text("Not saved: Half a thought")).to_be_visible()
+        click(page, "Delete my account")
+        expect(page.get_by_text("You are a guest.")).to_be_visible()
 
 
 def test_images_are_uploaded_shown_and_deleted_in_the_frames_of_the_gallery(
