@@ -42,7 +42,7 @@ class ArbitersOfSet:
         self._assume_until = 0.0
         self._sent: Arbiters | None = None
         self._reported: dict[int, tuple[int, ...]] = {}
-        peers.handlers[Arbiters] = self._received
+        peers.register(self._received, Arbiters)
 
     def follow(self) -> None:
         """Handle a change of the primary: discard the reports collected from other nodes, and
@@ -51,7 +51,7 @@ class ArbitersOfSet:
         self._assume_until = self._peers.clock.seconds() + WAIT_SECONDS
         self._reported.clear()
         self._report()
-        if self._peers.in_sync_with is not None:
+        if self._peers.is_in_sync:
             self._arbitration.send_again()
 
     def has_arbiter(self, database: int) -> bool:
@@ -75,13 +75,13 @@ class ArbitersOfSet:
 
     def changed(self) -> None:
         """Report to the primary that an arbiter has connected to this node or disconnected."""
-        if self._peers.in_sync_with is not None:
+        if self._peers.is_in_sync:
             self._report()
 
     def _report(self) -> None:
         peers = self._peers
         # A node that is out of sync cannot deliver conflicts to its arbiters, so it reports none.
-        databases = () if peers.in_sync_with is None else sorted(self._arbitration.databases)
+        databases = sorted(self._arbitration.databases) if peers.is_in_sync else ()
         message = Arbiters(peers.number, tuple(databases))
         if peers.primary is not None and message != self._sent:
             self._sent = message

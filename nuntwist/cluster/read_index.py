@@ -70,8 +70,8 @@ class ReadIndex:
         self._confirm_primary = confirm
         self._numbers = count(1)
         self._asked: dict[int, Deferred[int]] = {}
-        peers.handlers[ReadIndexRequest] = self._confirm
-        peers.handlers[ReadIndexReply] = self._confirmed
+        peers.register(self._confirm, ReadIndexRequest)
+        peers.register(self._confirmed, ReadIndexReply)
 
     def read_index(self, is_confirmed: bool = True) -> Deferred[int]:
         """Ask for the log index that a read must wait for.
@@ -90,7 +90,7 @@ class ReadIndex:
         done: Deferred[int] = Deferred(forget)
         self._asked[question] = done
         primary = peers.primary
-        if primary == peers.me:
+        if peers.has_won_election:
             self._ask(lambda index: self._on_response(question, index), is_confirmed)
         elif primary is not None and primary in peers.connections:
             peers.send(primary, ReadIndexRequest(peers.number, question, is_confirmed))
@@ -120,7 +120,7 @@ class ReadIndex:
         last = self._oplog.last.index
         if is_confirmed:
             self._confirm_primary().addCallbacks(lambda _: respond(last), lambda _: respond(None))
-        elif self._peers.primary == self._peers.me:
+        elif self._peers.has_won_election:
             self._answered_index().addCallback(respond)
         else:
             respond(None)

@@ -87,6 +87,7 @@ class Services:
         journal = replica.journal
         self._peers = peers
         self._journal = journal
+        self._node_state = replica.node_state
         self._stalls = pipeline.batches.stalls
         self._stalls.election_timeout = peers.options.timing.election_timeout
         self.sync_sender = sender = SyncSender(
@@ -101,7 +102,8 @@ class Services:
             on_sent=on_synced,
             is_committed=syncs_committed,
         )
-        peers.handlers |= {SyncRequest: sender.requested, SyncAck: sender.acknowledged}
+        peers.register(sender.requested, SyncRequest)
+        peers.register(sender.acknowledged, SyncAck)
         self.sync_receiver = SyncReceiver(
             pipeline.scheduler,
             parts.installer,
@@ -112,13 +114,18 @@ class Services:
         self.staleness = StalenessTracker(peers, replica)
         self.forwarding = ForwardingService(peers, pipeline, catalogue, consensus.trouble)
         self.readiness = Readiness(
-            peers, journal, self._stalls, self.forwarding, consensus.log_obstacle
+            peers,
+            journal,
+            replica.node_state,
+            self._stalls,
+            self.forwarding,
+            consensus.log_obstacle,
         )
         self._arbiters = ArbitersOfSet(peers, parts.arbitration)
         self._read_index = ReadIndex(
             peers, journal.oplog, consensus.confirm, answered or self._answered_index
         )
-        journal.log = SetLog(
+        log = SetLog(
             oplog=journal.oplog,
             peers=peers,
             forwarder=self.forwarding.forwarder,
@@ -130,6 +137,7 @@ class Services:
             has_arbiter=self._arbiters.has_arbiter,
             arbiters_changed=self._arbiters.changed,
         )
+        journal.attach(log)
 
     def _answered_index(self) -> Deferred[int]:
         """Return the highest log index of a write that this primary may have acknowledged to a
@@ -148,10 +156,10 @@ class Services:
 
     def in_sync_changed(self) -> None:
         """Notify the services that ``Peers.in_sync_with`` has changed."""
-        if self._peers.in_sync_with == self._peers.me:
-            self.staleness.caught_up()
-        elif self._peers.in_sync_with is None:
+        if not self._peers.is_in_sync:
             self.staleness.primary_lost()
+        elif self._node_state.is_primary:
+            self.staleness.caught_up()
         self.forwarding.follow()
         self._arbiters.follow()
 

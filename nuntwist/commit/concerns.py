@@ -123,7 +123,7 @@ class WriteConcerns:
         journal = self._journal
         milliseconds = self.time_of(session)
         self._commit()
-        met = self._when_stored(journal.index, self.of(session).majority)
+        met = journal.when_stored(journal.index, self.of(session).majority)
         self._writers[met] = None
 
         def respond(failure: Failure | None) -> Any:
@@ -140,16 +140,6 @@ class WriteConcerns:
             remaining = max(0.0, deadline - self._clock.seconds()) * 1000.0
         limited = self._within(met, remaining, not_met(milliseconds), NO_LONGER_PRIMARY)
         return limited.addBoth(respond)
-
-    def _when_stored(self, index: int, by_majority: bool) -> Deferred[None]:
-        journal = self._journal
-
-        def is_stored() -> bool:
-            needs_commit = by_majority or journal.is_lease_lapsed
-            stored = journal.committed if needs_commit else journal.durable
-            return index <= min(journal.index, stored)
-
-        return journal.when(is_stored)
 
     def _within(
         self,
@@ -187,12 +177,12 @@ class WriteConcerns:
     def when_committed(self, index: int, milliseconds: int = TIMEOUT_MS) -> Deferred[None]:
         """Fire when this node has committed a log index; fail with CommandError at the timeout."""
         behind = Error(ErrorKind.UNAVAILABLE, BEHIND % milliseconds)
-        return self._within(self._when_stored(index, True), milliseconds, behind)
+        return self._within(self._journal.when_stored(index, True), milliseconds, behind)
 
     def when_fresh(self) -> Deferred[None]:
         """Fire when this node has stored every write that its primary may have acknowledged before
         this call; fail with CommandError if there is no primary, or after ``TIMEOUT_MS``."""
-        done = self._journal.log.answered_index().addCallback(self._when_stored, True)
+        done = self._journal.log.answered_index().addCallback(self._journal.when_stored, True)
         return self._within(done, TIMEOUT_MS, Error(ErrorKind.UNAVAILABLE, BEHIND % TIMEOUT_MS))
 
     def when_linearizable(self) -> Deferred[None]:

@@ -19,6 +19,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.commit.concerns import not_started
 from nuntwist.commit.journal import Journal
+from nuntwist.commit.node_state import NodeState
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.pipeline import fast_path, fast_path_json
 from nuntwist.pipeline.batches import Batches
@@ -56,6 +57,7 @@ class Pipeline:
         *,
         catalogue: Catalogue,
         journal: Journal,
+        node_state: NodeState,
         registry: Registry,
         limits: Limits,
         client_memory: ClientMemory,
@@ -66,6 +68,7 @@ class Pipeline:
     ) -> None:
         self.catalogue = catalogue
         self.journal = journal
+        self.node_state = node_state
         self.limits = limits
         self._client_memory = client_memory
         self.counters = counters
@@ -87,10 +90,17 @@ class Pipeline:
             limits, counters, delivery, client_memory, clock.seconds
         )
         changes = self.changes = ChangeSender(
-            journal, scheduler, delivery, watches, limits, counters
+            journal, node_state, scheduler, delivery, watches, limits, counters
         )
         batches = self.batches = Batches(
-            journal, scheduler, delivery, watches, changes, counters, registry.operations
+            journal,
+            node_state,
+            scheduler,
+            delivery,
+            watches,
+            changes,
+            counters,
+            registry.operations,
         )
         self.connections = Connections(
             counters=counters,
@@ -103,12 +113,16 @@ class Pipeline:
             notify=batches.notify,
             clock=clock,
         )
-        self.state = StateMachine(catalogue, journal, scheduler, batches, changes, self.connections)
+        self.state = StateMachine(
+            catalogue, journal, node_state, scheduler, batches, changes, self.connections
+        )
         self.idempotency = IdempotencyTable(
             self.state, catalogue, journal, counters, clock, limits.rate_buckets
         )
-        self.dispatcher = Dispatcher(registry, journal, self.idempotency, counters, limits.line)
-        long_responses = LongResponses(scheduler, delivery, journal)
+        self.dispatcher = Dispatcher(
+            registry, journal, node_state, self.idempotency, counters, limits.line
+        )
+        long_responses = LongResponses(scheduler, delivery, journal, node_state)
         self._blocking = BlockingCalls(self.dispatcher, batches, long_responses, journal, scheduler)
         self._until_timed = 1
         journal.oplog.progressed = self._log_progressed

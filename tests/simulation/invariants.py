@@ -111,8 +111,8 @@ class Invariants:
                 self._check_new_primary(node)
         # A primary may commit a record and step down in the same event, so also read the commit
         # index of a node that was primary at the previous check.
-        led, seen.leads = seen.leads, primary.leads
-        if led or primary.leads:
+        led, seen.leads = seen.leads, primary.epoch_number is not None
+        if led or seen.leads:
             at = bisect_right(seen.log, primary.committed, key=_INDEX)
             self._commit(seen.log[at - 1][1] if at else b"")
 
@@ -133,7 +133,7 @@ class Invariants:
         last, known = seen.last.index, seen.log
         # A node that has moved to another replica set has the commit index 0, because nothing of
         # its old log is committed there. In that case, compare with the end of the log instead.
-        committed = journal.committed if journal.majority and journal.committed else last
+        committed = journal.committed if journal.needs_majority and journal.committed else last
         if journal.visible > min(journal.index, committed) or journal.committed > last:
             raise Violation(
                 f"on node {node.place}, {journal.visible} is visible, {journal.index} applied,"

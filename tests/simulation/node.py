@@ -187,7 +187,7 @@ class SimulatedNode:
         lease, so being primary is enough."""
         if self.engine is not None:
             return self.shared.appender is not None
-        return self.member.primary.leads if self.is_reader else self.machine.serves(now)
+        return self.node.node_state.is_elected if self.is_reader else self.machine.serves(now)
 
     def role(self) -> str:
         """Describe the node's role in the replica set, for the trace."""

@@ -34,6 +34,7 @@ class HandOver:
     def __init__(self, voter: Voter, replica: Replica, primary: Primary) -> None:
         self._voter = voter
         self._replica = replica
+        self._node_state = replica.node_state
         self._primary = primary
         self._refused_since: float | None = None
 
@@ -60,14 +61,16 @@ class HandOver:
         number = peers.number
         until = peers.clock.seconds() + HAND_OVER_SECONDS
         while peers.failed is None and peers.clock.seconds() < until:
-            is_elected_again = primary.leads and peers.number != number and not for_good
+            is_elected_again = (
+                self._node_state.is_elected and peers.number != number and not for_good
+            )
             if is_elected_again or peers.primary not in (None, peers.me):
                 return
             found = primary.successor()
             if found is not None and not found[1]:
                 voter.election.step_down(found[0])
             await deferLater(peers.clock, CHECK_SECONDS)
-        if primary.leads:
+        if self._node_state.is_elected:
             _, missing = primary.successor() or (0, voter.last.index)
             _logger.warn(
                 "no other node became primary within {seconds:g} s; the last {missing} entries"
@@ -83,7 +86,7 @@ class HandOver:
     def check_log(self) -> None:
         """Hand over if the log of this primary refuses writes: the disk is full or has failed."""
         peers = self._voter.peers
-        if self._voter.can_write or not self._primary.leads:
+        if self._voter.can_write or not self._node_state.is_elected:
             self._refused_since = None
             return
         now = peers.clock.seconds()

@@ -83,9 +83,6 @@ class ClusterStatus(SetStatus):
             found.append(UNSETTLED)
         return found
 
-    def _is_primary(self) -> bool:
-        return self.primary.leads
-
     def _why_not_following(self) -> str | None:
         peers = self.voter.peers
         if peers.is_isolated:
@@ -94,12 +91,12 @@ class ClusterStatus(SetStatus):
             return "no primary is known"
         if self.secondary.full_sync.is_wanted:
             return "a full sync from the primary is under way"
-        if peers.in_sync_with is None and not self.primary.leads:
+        if not peers.is_in_sync and not self._node_state.is_elected:
             return "this node is not in sync with its primary"
         return None
 
     def behind(self) -> int | None:
-        if self.voter.peers.primary is None or self.primary.leads:
+        if self.voter.peers.primary is None or self._node_state.is_elected:
             return None
         return max(0, self.secondary.promised - self.replica.last.index)
 
@@ -158,7 +155,7 @@ class ClusterStatus(SetStatus):
             heard=None if connection is None else peers.clock.seconds() - connection.heard,
             epoch=epoch,
             agreed=progress.agreed,
-            differs=self.primary.leads and progress.differs,
+            differs=self._node_state.is_elected and progress.differs,
             plugins=None if hello is None else hello.plugins,
         )
 
@@ -212,7 +209,7 @@ class ClusterStatus(SetStatus):
     def step_down(self) -> Deferred[None]:
         if self.voter.peers.is_alone:
             self.force_election()
-        elif self.primary.leads and self.primary.successor() is None:
+        elif self._node_state.is_elected and self.primary.successor() is None:
             raise CommandError(b"no other member follows this node: nobody could take over")
         return self.hand_over.run(for_good=False)
 
@@ -225,7 +222,7 @@ class ClusterStatus(SetStatus):
         return Deferred.fromCoroutine(self._join(address))
 
     async def _join(self, address: str) -> None:
-        if not self.primary.leads:
+        if not self._node_state.is_elected:
             raise self._not_primary()
         peers = self.voter.peers
         self._check_not_alone()

@@ -63,10 +63,10 @@ class WaitingMessages:
         logged elsewhere."""
         peers = self._peers
         primary = peers.primary
-        if primary == peers.me or self._secondary.trouble is not None:
+        if peers.has_won_election or self._secondary.trouble is not None:
             return None
         if primary is not None:
-            if peers.in_sync_with is None:
+            if not peers.is_in_sync:
                 return f"this node waits for a full sync from the primary, {peers.names(primary)}"
             if peers.is_member or peers.options.is_reader:
                 return None

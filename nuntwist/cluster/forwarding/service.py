@@ -46,20 +46,22 @@ class ForwardingService:
         self._peers = peers
         self._trouble = trouble
         self._held_by: Error | None = None
+        self._node_state = pipeline.node_state
         self._scheduler = pipeline.scheduler
         self._executor = ForwardedCallExecutor(
             pipeline.dispatcher,
             pipeline.idempotency,
             catalogue,
             pipeline.journal,
+            pipeline.node_state,
             pipeline.scheduler,
             pipeline.limits,
         )
         clock = peers.clock
         wait = WAIT_TIMEOUTS * peers.options.timing.election_timeout
         self.forwarder = Forwarder(pipeline, clock, wait, self._obstacle)
-        peers.handlers[Forward] = self._received
-        peers.handlers[Outcome] = self._on_response
+        peers.register(self._received, Forward)
+        peers.register(self._on_response, Outcome)
 
     def follow(self) -> None:
         """Redirect the forwarding after a change of the primary. The new primary may be this node,
@@ -117,7 +119,7 @@ class ForwardingService:
         # Drop a request from an earlier epoch or from a connection that has since been lost. Its
         # sender repeats it.
         is_current = connection is peers.connections.get(sender) and number == peers.number
-        if peers.in_sync_with != peers.me or not is_current:
+        if not (is_current and peers.is_in_sync and self._node_state.is_primary):
             return
 
         def respond(

@@ -236,16 +236,16 @@ class ReplicaSetOptions:
 
 
 class Peers:
-    """The connections of one node, and the primary as it knows it.
+    """The connections of one node, and the primary as it knows it. Only its methods assign its
+    attributes. What this node itself may do is in :mod:`nuntwist.commit.node_state`.
 
     :param me: the id of this node.
     :param on_in_sync: called when ``in_sync_with`` has changed.
     :ivar is_followed: whether other processes may copy the log of this node.
     :ivar connections: the connections, by node id.
-    :ivar handlers: the handler of each message class. It is called with the sender's id and the
-        message.
-    :ivar rule_settings: for each connected node, the settings in access rules that it supports and
-        that release 1.1.0 did not have.
+    :ivar handlers: the handler of each message class; see :meth:`register`.
+    :ivar rule_settings: for each connected node, the newer settings of access rules that it
+        supports; see :mod:`nuntwist.access.rule_compatibility`.
     :ivar number: the number of the current epoch.
     :ivar primary: the id of the primary of that epoch; None if there is none.
     :ivar in_sync_with: the id of the primary with whose log this node is in sync. It is this node's
@@ -269,6 +269,49 @@ class Peers:
         self.in_sync_with: int | None = None
         self.failed: str | None = None
         self._on_in_sync = on_in_sync
+
+    @property
+    def has_won_election(self) -> bool:
+        """Whether the current epoch names this node as its primary. That is known before the node
+        takes up the role, which can still fail; only then is it ``NodeState.is_elected``."""
+        return self.primary == self.me
+
+    @property
+    def is_in_sync(self) -> bool:
+        """Whether writes have somewhere to go: this node is in sync with the log of a primary, or
+        is the primary itself and does not hand over."""
+        return self.in_sync_with is not None
+
+    def register(self, handler: Callable[[int, Any], None], *kinds: type) -> None:
+        """Have the messages of these classes passed to a handler, after the id of their sender."""
+        self.handlers |= dict.fromkeys(kinds, handler)
+
+    def enter_epoch(self, number: int, primary: int | None) -> bool:
+        """Record the current epoch and its primary. Return whether either has changed, in which
+        case this node is no longer in sync."""
+        if (number, primary) == (self.number, self.primary):
+            return False
+        self.set_in_sync_with(None)
+        self.number = number
+        self.primary = primary
+        return True
+
+    def forget_primary(self) -> None:
+        """Know no primary, because this node stops taking part in its replica set."""
+        self.enter_epoch(self.number, None)
+
+    def fail(self, why: str) -> None:
+        """Record the error that makes this node leave its replica set."""
+        self.failed = why
+
+    def set_rule_settings(self, node: int, settings: tuple[str, ...]) -> None:
+        """Record what a connected node has reported about the access rules that it supports."""
+        self.rule_settings[node] = settings
+
+    def forget(self, node: int) -> None:
+        """Forget the connection to a node, and what the node has reported on it."""
+        del self.connections[node]
+        self.rule_settings.pop(node, None)
 
     def change_id(self, me: int) -> None:
         """Take the new id of this node, which must have no connections."""

@@ -146,7 +146,7 @@ class SharedLogMember:
         self._catch_up = FollowerCatchUp(peers, parts, self.services, follower, self._checkpoints)
         self.appender: Appender | None = None
         self.standings = Standings(peers, parts.replica.journal)
-        peers.handlers[Standing] = self._standing_received
+        peers.register(self._standing_received, Standing)
         self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
         self.slow_commits = SlowCommits(log, self.engine_health, self.replica.batches.stalls, peers)
         self.losses = Losses(engine, follower, clock)
@@ -183,7 +183,7 @@ class SharedLogMember:
         self.running = True
         self._ticked_at = self._clock.seconds()
         self.services.staleness.start()
-        self.replica.stand_by(None)
+        self.replica.stand_by()
         self._engine.entries.follow(self._entry_announced)
         self._ticks.start(self._election_timeout / 10, now=False)
         for work in (self._run(), self._write_checkpoints()):
@@ -197,18 +197,17 @@ class SharedLogMember:
         self.running = False
         self._ticks.stop()
         self._end_epoch("it is stopping")
-        self.peers.set_in_sync_with(None)
-        self.peers.primary = None
+        self.peers.forget_primary()
         self.services.sync_receiver.end()
         self.services.stop()
         for task in self._tasks:
             task.cancel()
 
     def _leave(self, why: str) -> None:
-        self.peers.failed = why
+        self.peers.fail(why)
         _logger.critical("this node has left its replica set, and keeps its data: {why}", why=why)
         self.stop()
-        self.replica.stand_by(None)
+        self.replica.stand_by()
         self._outage.send_away("it has left its replica set")
         self.services.staleness.cut_off()
         self._send_standing(force=True)
@@ -248,7 +247,7 @@ class SharedLogMember:
             self._resign("it is handing over the role")
         # Wait for the next primary, so that the writes held on this node can be forwarded to it.
         successors = self.standings.has_successor
-        while successors and self.peers.in_sync_with is None and self._clock.seconds() < until:
+        while successors and not self.peers.is_in_sync and self._clock.seconds() < until:
             await deferLater(self._clock, 0.01)
 
     # -- for the services; ``Consensus`` describes these methods -------------------------------
@@ -675,18 +674,16 @@ class SharedLogMember:
             primary = peers.me
         elif self.copy_check.may_follow:
             primary = self._leader()
-        if (number, primary) == (peers.number, peers.primary):
+        if not peers.enter_epoch(number, primary):
             return
-        peers.set_in_sync_with(None)
-        peers.number = number
-        peers.primary = primary
         self.services.sync_receiver.end()
         self.services.primary_changed()
-        if primary != peers.me:
-            self.replica.stand_by(None if primary is None else peers.address_of(primary))
-        if primary not in (None, peers.me):
-            self._last_followed = primary or 0
-            self._record(f"this node follows {peers.names(primary or 0)} in epoch {number}")
+        if peers.has_won_election:
+            return
+        self.replica.stand_by(has_primary=primary is not None)
+        if primary is not None:
+            self._last_followed = primary
+            self._record(f"this node follows {peers.names(primary)} in epoch {number}")
 
     # -- connections ---------------------------------------------------------------------------
 
@@ -718,7 +715,7 @@ class SharedLogMember:
         newest = self.follower.newest
         if standing is not None and newest is not None and standing.resigned == newest.epoch:
             self._takeover.stop_waiting()
-        del self.peers.connections[node]
+        self.peers.forget(node)
         self.services.lost(node)
         self._update()
 

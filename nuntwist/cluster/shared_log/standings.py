@@ -72,13 +72,12 @@ class Standings(dict[int, Standing]):
     def record(self, node: int, standing: Standing) -> None:
         """Store a status that a peer has sent."""
         self[node] = standing
-        self._peers.rule_settings[node] = standing.rule_settings
+        self._peers.set_rule_settings(node, standing.rule_settings)
         self.lags[node] = max(0, self._journal.committed - standing.index)
 
     def forget(self, node: int) -> Standing | None:
         """Remove and return the status of a peer that has disconnected."""
         self.lags.pop(node, None)
-        self._peers.rule_settings.pop(node, None)
         return self.pop(node, None)
 
     def send(
@@ -108,7 +107,7 @@ class Standings(dict[int, Standing]):
                 resigned=resigned,
                 plugins=own.plugins,
                 rule_settings=own.rule_settings,
-                in_sync_set=0 if peers.in_sync_with is None else set_id,
+                in_sync_set=set_id if peers.is_in_sync else 0,
                 is_engine_slow=is_engine_slow,
             )
             self._sent_at = now

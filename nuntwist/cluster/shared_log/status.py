@@ -32,7 +32,9 @@ class SharedLogStatus(SetStatus):
         member = self.member
         set_id = self.member.identity.hard_state.shared
         role = _role(member.is_reader, is_following=member.peers.primary is not None)
-        mine = self._own_view("Primary" if self._is_primary() else role, not member.is_reader)
+        mine = self._own_view(
+            "Primary" if self._node_state.is_elected else role, not member.is_reader
+        )
         # The peers of a node on a copy of the engine belong to the original.
         standings = member.standings.items() if member.copy_check.may_follow else ()
         others = [self._other(*item) for item in standings]
@@ -46,9 +48,6 @@ class SharedLogStatus(SetStatus):
         is_slow = slow_commits.is_slow or (primary is not None and primary.is_engine_slow)
         return [slow_commits.warning] if is_slow else []
 
-    def _is_primary(self) -> bool:
-        return self.member.appender is not None
-
     def _engine_trouble(self) -> str | None:
         member = self.member
         obstacle = (
@@ -60,7 +59,6 @@ class SharedLogStatus(SetStatus):
         peers = self.member.peers
         oplog = self.member.replica.journal.oplog
         epoch = oplog.epoch_at(standing.index)
-        leads = self.member.appender is not None
         return ReplicaView(
             peers.address_of(node),
             "Primary" if node == peers.primary else _role(standing.is_reader, True),
@@ -68,7 +66,7 @@ class SharedLogStatus(SetStatus):
             connected=True,
             member=not standing.is_reader,
             index=standing.index,
-            lag=self.member.standings.lags[node] if leads else None,
+            lag=self.member.standings.lags[node] if self._node_state.is_elected else None,
             heard=peers.clock.seconds() - peers.connections[node].heard,
             epoch=None if epoch is None else epoch.number,
             plugins=standing.plugins,
@@ -81,7 +79,7 @@ class SharedLogStatus(SetStatus):
             return "this node needs a full sync"
         if peers.primary is None:
             return self._engine_trouble() or "no primary is known"
-        if peers.in_sync_with is None and member.appender is None:
+        if not peers.is_in_sync and not self._node_state.is_elected:
             return self._engine_trouble() or "this node is behind the engine"
         return None
 
@@ -118,12 +116,12 @@ class SharedLogStatus(SetStatus):
         return 0.0 if self.member.appender is None else self.member.appender.took
 
     def force_election(self) -> None:
-        if self.member.appender is None:
+        if not self._node_state.is_elected:
             raise CommandError(b"this node is not the primary: send this command to the primary")
         self.member.hand_over(for_good=False)
 
     def step_down(self) -> Deferred[None]:
-        if self.member.appender is not None and not self.member.standings.has_successor:
+        if self._node_state.is_elected and not self.member.standings.has_successor:
             raise CommandError(b"no other node that may lead follows this one")
         return self.member.hand_over(for_good=False)
 

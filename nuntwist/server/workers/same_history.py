@@ -95,7 +95,7 @@ class SameHistory:
         set_id = summarize(self.node).set_id
         # Check the replica set's id right after each full sync. The copy may come from another
         # replica set, whose data must not be served, even briefly.
-        self.node.journal.reset_listeners.append(lambda: self._check_set(set_id))
+        self.node.journal.add_reset_listener(lambda: self._check_set(set_id))
         self.admit()
         while not (await self._compare())[1]:
             await deferLater(self.clock, SERVING_SECONDS)

@@ -62,6 +62,9 @@ class SimulatedVoter:
         others = tuple(self.address_of(other) for other in simulation.others(node_id))
         self.options = ReplicaSetOptions(self.address_of(node_id), others)
 
+    def register(self, handler: Any, *kinds: type) -> None:
+        self.handlers |= dict.fromkeys(kinds, handler)
+
     @property
     def set_id(self) -> int:
         return 2**64 - 1 if self._simulation.members else 0

@@ -63,6 +63,7 @@ def executor_of(node: MemoryNode) -> ForwardedCallExecutor:
         pipeline.idempotency,
         node.node.catalogue,
         pipeline.journal,
+        pipeline.node_state,
         pipeline.scheduler,
         pipeline.limits,
     )

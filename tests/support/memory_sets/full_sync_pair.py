@@ -101,7 +101,7 @@ def own_writes(pair: FullSyncPair) -> None:
         admin.send(f"set k{number} mine")
     admin.send("create-db mine t")
     admin.close()
-    pair.following.stand_by("there")
+    pair.following.stand_by(has_primary=True)
 
 
 class FullSyncPair:
@@ -166,9 +166,9 @@ class FullSyncPair:
         )
         # Some tests make this node the primary. No other member could confirm its writes then, so
         # it must not wait for a majority.
-        self.secondary.node.journal.majority = False
+        self.secondary.node.journal.require_majority(False)
         self.following = replica_of(self.secondary.node)
-        self.following.stand_by("there")
+        self.following.stand_by(has_primary=True)
         node = self.secondary.node
         self.installing = installer_of(node, self.files, maybeDeferred)
         self.schedule = Schedule(node.snapshots, self.clock, 3600.0)

@@ -13,6 +13,7 @@ from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.members import Hello, Membership
 from nuntwist.cluster.bully.membership.peers import BullyPeers
 from nuntwist.cluster.peers.table import ReplicaSetOptions
+from nuntwist.commit.node_state import NodeState
 from nuntwist.testing import HeapClock, MemoryOplog
 from nuntwist.testing.conformance.oplog_entries import run
 
@@ -62,7 +63,11 @@ class LoneVoter(Voter):
         super().__init__(peers, identity, oplog, random.Random(1), 5_000, Mock(), Mock())
         self.election = self.events = Mock()
         self.replica = Mock(
-            last=oplog.last, durable=3, committed=0, latest_epochs=oplog.latest_epochs
+            node_state=NodeState(),
+            last=oplog.last,
+            durable=3,
+            committed=0,
+            latest_epochs=oplog.latest_epochs,
         )
         self._outbox: list[tuple[int, Any]] = []
 

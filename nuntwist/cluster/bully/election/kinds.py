@@ -75,7 +75,7 @@ class BullyElection:
 
     def start(self) -> None:
         """Join the election; see :class:`nuntwist.interfaces.IElection`."""
-        self._peers.handlers.update(dict.fromkeys(HANDLERS, self._received))
+        self._peers.register(self._received, *HANDLERS)
         self._is_started = True
         self._run()
 

@@ -38,7 +38,7 @@ class PeerSettings:
     def compare_election(self, node: int, election: str) -> None:
         """Record the NUN_ELECTION of a node, and compare it."""
         is_new = election != self._peers.elections.get(node)
-        self._peers.elections[node] = election
+        self._peers.record_election(node, election)
         if is_new and self._peers.has_other_election(node):
             self._logger.warn("{difference}", difference=self._describe_election(node))
 
@@ -50,7 +50,6 @@ class PeerSettings:
     def forget(self, node: int) -> None:
         """Forget a disconnected node that is not a member."""
         self._plugins.pop(node, None)
-        self._peers.elections.pop(node, None)
 
     def _describe_election(self, node: int) -> str:
         peers = self._peers

@@ -93,6 +93,37 @@ class BullyPeers(Peers):
             if progress.learns
         }
 
+    def set_membership(self, membership: Membership, *, is_logged: bool) -> None:
+        """Take another list of members."""
+        self.membership = membership
+        self.is_logged = is_logged
+
+    def set_isolated(self, is_isolated: bool) -> None:
+        """Set whether this node must connect to no other."""
+        self.is_isolated = is_isolated
+
+    def record_hello(self, node: int, hello: Hello) -> None:
+        """Keep the latest ``Hello`` of a connected node."""
+        self.hellos[node] = hello
+        self.set_rule_settings(node, hello.rule_settings)
+
+    def record_election(self, node: int, election: str) -> None:
+        """Keep the NUN_ELECTION of a node."""
+        self.elections[node] = election
+
+    def forget(self, node: int) -> None:
+        super().forget(node)
+        self.hellos.pop(node, None)
+
+    def forget_stranger(self, node: int) -> None:
+        """Forget all else about a disconnected node that is not a member."""
+        self.progress.pop(node, None)
+        self.elections.pop(node, None)
+
+    def forget_progress(self) -> None:
+        """Forget what the secondaries had stored, because this node joins another replica set."""
+        self.progress.clear()
+
     def has_other_election(self, node: int) -> bool:
         """Whether a node is known to have another NUN_ELECTION than this one."""
         mine = self.options.election

@@ -65,13 +65,15 @@ class Primary:
         self.committed = 0
         self._begins = 0  # The log index at which this primary's epoch begins.
         self.replication_time = 0.0
-        self._peers.handlers |= {LogSummary: self._begin_stream, AppendReply: self._acknowledged}
+        self._peers.register(self._begin_stream, LogSummary)
+        self._peers.register(self._acknowledged, AppendReply)
         voter.oplog.written = self._written if voter.peers.is_followed else None
 
     @property
-    def leads(self) -> bool:
-        """Whether this node is primary."""
-        return self.changes is not None
+    def epoch_number(self) -> int | None:
+        """The epoch whose log this node replicates; None before :meth:`begin` and after
+        :meth:`end`."""
+        return None if self.changes is None else self._peers.number
 
     @property
     def streams(self) -> dict[int, LogSender]:
@@ -103,7 +105,7 @@ class Primary:
         except StorageUnavailable as error:
             # Step down, because the other nodes would wait for a primary that cannot write.
             _logger.error("this node cannot lead: {error}", error=str(error))
-            replica.stand_by(None)
+            replica.stand_by()
             self._voter.election.step_down()
             return
         membership = peers.membership
@@ -149,18 +151,18 @@ class Primary:
         """Delay the responses to uncommitted writes while the primary's lease has expired, because
         another node may be primary by then. Send them when the lease has been renewed."""
         self._note_lapsed_lease()
-        journal = self._replica.journal
-        if journal.is_lease_lapsed and not self._is_lease_lapsed:
-            journal.is_lease_lapsed = False
+        node_state = self._replica.node_state
+        if node_state.is_lease_lapsed and not self._is_lease_lapsed:
+            node_state.set_lease_lapsed(False)
             self._replica.batches.progress()
 
     @property
     def _is_lease_lapsed(self) -> bool:
-        return self.leads and self._peers.clock.seconds() >= self._voter.lease
+        return self.changes is not None and self._peers.clock.seconds() >= self._voter.lease
 
     def _note_lapsed_lease(self) -> None:
         if self._is_lease_lapsed:
-            self._replica.journal.is_lease_lapsed = True
+            self._replica.node_state.set_lease_lapsed(True)
 
     def change_members(self) -> None:
         """Add or remove the next member, if such a change is due."""
@@ -214,7 +216,7 @@ class Primary:
     def _begin_stream(self, node: int, summary: LogSummary) -> None:
         peers = self._peers
         progress = self._peers.progress[node]
-        if not self.leads or summary.epoch_number != peers.number:
+        if summary.epoch_number != self.epoch_number:
             progress.summary = summary
             return
         send = partial(peers.send, node)

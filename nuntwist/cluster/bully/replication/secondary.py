@@ -57,9 +57,9 @@ class Secondary:
         if not peers.options.is_reader:
             integrity.check_log()
         self.full_sync = full_sync
-        peers.handlers[LogShortened] = lambda _, message: integrity.shortened(message.position)
-        for kind in (Append, Truncate, LogRecovered, SyncNeeded, SyncBegin, SyncData):
-            peers.handlers[kind] = self._received
+        peers.register(lambda _, message: integrity.shortened(message.position), LogShortened)
+        peers.register(self._received, Append, Truncate, LogRecovered)
+        peers.register(self._received, SyncNeeded, SyncBegin, SyncData)
 
     def primary_changed(self) -> None:
         """Stop following the last primary; the next :meth:`update` follows the new one."""
@@ -67,7 +67,7 @@ class Secondary:
         self.promised = 0
         self._follow_at = -_NEVER
         self.full_sync.end()
-        if self._peers.primary == self._peers.me:
+        if self._peers.has_won_election:
             self.trouble = None
 
     def disconnected(self, node: int) -> None:

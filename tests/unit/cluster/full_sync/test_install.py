@@ -140,7 +140,7 @@ def test_clients_are_disconnected_if_their_database_is_replaced_by_one_with_its_
     pair.run(0.5)
     admin.send("create-db d other")
     assert pair.secondary.node.catalogue.by_name[b"d"].number == number
-    pair.following.stand_by("there")
+    pair.following.stand_by(has_primary=True)
     mine = pair.secondary.tcp()
     assert mine.ask("use-db d other") == "ok \n"
     framed = pair.secondary.ws()
@@ -237,7 +237,7 @@ def test_commands_that_wait_for_a_flush_fail_when_a_full_sync_replaces_the_log()
     reader.send("get x")
     reader.send("get a")
     assert (writer.received(), watcher.received()) == ("", "")
-    pair.following.stand_by("there")
+    pair.following.stand_by(has_primary=True)
     assert "outcome unknown" in writer.received()
     pair.connect()
     pair.run(1.0)
@@ -264,7 +264,7 @@ def test_commands_that_wait_for_a_flush_fail_when_a_full_sync_replaces_the_log()
 
 def test_with_the_majority_concern_the_new_state_is_hidden_until_it_is_committed() -> None:
     pair = shared()
-    pair.secondary.node.pipeline.journal.majority = True
+    pair.secondary.node.pipeline.journal.require_majority(True)
     pair.commits = False
     watcher, reader = client(pair, "s"), client(pair, "s")
     for key in "ab":

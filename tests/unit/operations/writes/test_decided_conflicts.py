@@ -20,7 +20,7 @@ def short_retention(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def removing(node: Any, clock: Any) -> DecidedConflicts:
     """Start the service that removes a node's resolved conflicts."""
-    decided = DecidedConflicts(node.writer, node.journal, node.catalogue, clock)
+    decided = DecidedConflicts(node.writer, node.node_state, node.catalogue, clock)
     decided.startService()
     return decided
 

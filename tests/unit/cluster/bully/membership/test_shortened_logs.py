@@ -139,7 +139,7 @@ def test_the_primary_tells_a_restored_node_that_it_has_lost_acknowledged_entries
     # The primary is killed before node 3 has caught up, as could happen with a long log.
     put_back(three, 3, older)
     notices(three, 3)
-    assert three.members[1].primary.leads
+    assert three.members[1].replica.node_state.is_primary
     assert 3 in three.members[1].voter.incomplete
     three.kill(1)
     assert three.nodes[3].oplog.last < three.nodes[1].oplog.last
@@ -166,7 +166,7 @@ def test_a_restored_node_catches_up_and_counts_again_without_new_writes(three: M
     three.run(5.0)
     assert whole(three, 3)
     assert three.nodes[3].oplog.last == three.nodes[1].oplog.last
-    assert three.members[1].primary.leads
+    assert three.members[1].replica.node_state.is_primary
     assert not three.members[1].voter.incomplete
 
 

@@ -23,7 +23,6 @@ END = Position(EPOCH, 3)
 def elected(**options: Any) -> tuple[LoneVoter, Primary]:
     voter = LoneVoter(**options)
     voter.replica.lead.return_value = 3
-    voter.replica.journal.is_lease_lapsed = False
     return voter, Primary(voter, voter.replica, Mock())
 
 
@@ -78,7 +77,7 @@ def test_a_node_that_has_left_its_set_does_not_lead() -> None:
     voter, primary = elected()
     voter.peers.failed = "the disk has failed"
     primary.begin()
-    assert not primary.leads
+    assert primary.epoch_number is None
 
 
 def test_a_winner_that_cannot_write_stands_by_and_steps_down() -> None:
@@ -87,7 +86,7 @@ def test_a_winner_that_cannot_write_stands_by_and_steps_down() -> None:
     with capturedLogs() as events:
         primary.begin()
     assert "cannot lead" in events[0]["log_format"]
-    voter.replica.stand_by.assert_called_once_with(None)
+    voter.replica.stand_by.assert_called_once_with()
     voter.election.step_down.assert_called_once_with()
 
 
@@ -149,10 +148,10 @@ def test_responses_are_delayed_from_the_end_of_the_lease_until_its_renewal(by_wr
         voter.oplog.append(EPOCH, run(4, 1))
     else:
         primary.check_lease()
-    assert voter.replica.journal.is_lease_lapsed
+    assert voter.replica.node_state.is_lease_lapsed
     voter.lease += 1
     primary.check_lease()
-    assert not voter.replica.journal.is_lease_lapsed
+    assert not voter.replica.node_state.is_lease_lapsed
     voter.replica.batches.progress.assert_called_once_with()
 
 
