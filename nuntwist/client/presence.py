@@ -12,7 +12,7 @@ from msgspec import Raw, json
 from nuntwist.client.errors import TEMPORARY, Forbidden, NuntwistError
 from nuntwist.client.requests import PendingRequest, RequestKind, Requests, RequestState
 from nuntwist.client.values import MISSING, Body, decode_exactly, matches, merged
-from nuntwist.client.write_kinds import WRITE_KINDS
+from nuntwist.client.write_kinds import write_kind_of
 
 
 @dataclass(slots=True)
@@ -52,39 +52,39 @@ class EphemeralKeys:
                     k: v for k, v in self._owned.items() if not matches(params["pattern"], k)
                 }
             return
-        sums = iter(result.values or [result.value])
+        values = iter(result.values or [result.value])
         for operation in request.operations:
-            is_increment = operation["op"] == "increment"
-            self._record(operation, next(sums) if is_increment else operation.get("value", MISSING))
+            shows_value = write_kind_of(operation["op"]).shows_value
+            value = next(values) if shows_value else operation.get("value", MISSING)
+            self._record(operation, value)
             if request.state is RequestState.RESENT and operation.get("ephemeral"):
                 # A retried write may have been applied on the previous connection. The node removes
                 # the key when that connection is lost, so set the key again.
                 self._unrenewed[operation["key"]] = None
 
     def _record(self, operation: dict[str, Any], value: Raw) -> None:
-        method = operation["op"]
         key = operation["key"]
-        kind = WRITE_KINDS.get(method)
-        if kind is None:
-            return
+        kind = write_kind_of(operation["op"])
         if not operation.get("keep_ttl", not kind.replaces):
             self._owned.pop(key, None)
         before = self._owned.get(key)
         if kind.argument is None or not (before or operation.get("ephemeral")):
             return
-        if method == "merge" and before and before.value:
+        if kind.shows_value:
+            # The response has null if the user may not read the key.
+            value = MISSING if bytes(value) == b"null" else value
+        elif kind.is_patch and before and before.value:
             value = _merged(before.value, value)
-        elif method == "merge" or (method == "increment" and bytes(value) == b"null"):
-            # The resulting value is unknown: a merge gives only some fields of the object, and an
-            # increment returns null if the user may not read the key.
+        elif not kind.replaces:
+            # The write gives only a part of the resulting value.
             value = MISSING
         until = before.until if before else None
         is_running = until is not None and until > self._seconds()
-        keeps_expiry = is_running and method == "increment" and operation.get("keep_ttl")
+        keeps_expiry = is_running and kind.accumulates and operation.get("keep_ttl")
         if operation.get("ttl_ms") and not keeps_expiry:
             until = self._seconds() + operation["ttl_ms"] / 1000
         own = self._owned[key] = _EphemeralKey(value, until)
-        if method == "merge" and not value:
+        if not (value or kind.shows_value):
             self._requests.add(
                 PendingRequest("get", {"key": key}, RequestKind.READ, partial(_learn, own))
             )
@@ -115,7 +115,7 @@ class EphemeralKeys:
         for request in writes:
             is_doubtful = request.has_condition or request.is_in_renewal
             for operation in request.operations:
-                if is_doubtful or operation["op"] != "merge":
+                if is_doubtful or not write_kind_of(operation["op"]).is_patch:
                     written.add(operation.get("key"))
         # A first attempt in flight runs before the renewal, and fails if the key is missing.
         retried = [

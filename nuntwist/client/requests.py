@@ -49,7 +49,7 @@ from nuntwist.client.errors import (
     TooLarge,
 )
 from nuntwist.client.values import Body
-from nuntwist.client.write_kinds import WRITE_KINDS
+from nuntwist.client.write_kinds import write_kind_of
 
 RETRY_BYTES: Final = 128
 """The room that a combined request leaves for the parameters that its retry would add."""
@@ -176,9 +176,10 @@ class PendingRequest:
     def _is_presence_write(self) -> bool:
         """Whether it is an unconditional write of an ephemeral key. Such a write is idempotent, so
         it is safe without a sequence number."""
+        kind = write_kind_of(self.method)
         return (
-            self.method in WRITE_KINDS
-            and WRITE_KINDS[self.method].argument == "value"
+            kind.argument is not None
+            and not kind.accumulates
             and bool(self.params.get("ephemeral"))
             and not self.has_condition
         )

@@ -681,7 +681,7 @@ export class Database {
   #writeValue(method, key, value, options) {
     const { throttle, signal, ...given } = checked({ key, value }, options, `${WRITE} throttle`);
     const params = copyOf(given);
-    if (throttle) checkThrottled(method, { ...params, signal });
+    if (throttle) checkThrottled({ ...params, op: method, signal });
     return this.#submit({ method, params, mayThrottle: true, isThrottled: !!throttle }, signal);
   }
 

@@ -13,8 +13,8 @@ import { writeKindOf } from "./write_kinds.js";
 const RENEW_MS = 1000;
 
 /** Whether an operation ends its key's TTL and ephemeral owner, unless it gives new ones.
- * @param {string} op @param {boolean | null} [keep_ttl] */
-const endsLifetime = (op, keep_ttl) => !(keep_ttl ?? !writeKindOf({ op })?.replaces);
+ * @param {WriteParams} operation */
+const endsLifetime = (operation) => !(operation.keep_ttl ?? !writeKindOf(operation)?.replaces);
 
 /** Tracks the ephemeral keys of the session, and restores them after a reconnect. */
 export class EphemeralKeys {
@@ -55,9 +55,10 @@ export class EphemeralKeys {
       for (const request of this.#requests.waiting.values()) this.claim(request);
     }
     let isEphemeral = false;
-    for (const { op = "set", key, ephemeral, keep_ttl } of operationsOf(call)) {
+    for (const operation of operationsOf(call)) {
+      const { op, key, ephemeral } = operation;
       if (ephemeral) this.#claimed.add(key);
-      else if (endsLifetime(op, keep_ttl) && op !== "remove") this.#claimed.delete(key);
+      else if (endsLifetime(operation) && op !== "remove") this.#claimed.delete(key);
       isEphemeral ||= op !== "check" && this.#claimed.has(key);
       if (op === "remove") this.#claimed.delete(key);
     }
@@ -78,30 +79,32 @@ export class EphemeralKeys {
       this.dropClaims();
       return own.forEach((key) => result.more || this.owned.delete(key));
     }
-    const sums = [...(result.values ?? [result.value])];
-    for (const { op = "set", key, value, ephemeral, keep_ttl, ttl_ms } of operationsOf(request)) {
-      if (endsLifetime(op, keep_ttl)) this.owned.delete(key);
+    const values = [...(result.values ?? [result.value])];
+    for (const operation of operationsOf(request)) {
+      const { key, ephemeral, keep_ttl, ttl_ms } = operation;
+      const kind = writeKindOf(operation);
+      if (endsLifetime(operation)) this.owned.delete(key);
       const own = this.owned.get(key);
-      // The sum is null for a client that may not read the key.
-      let next = op === "increment" ? (sums.shift() ?? undefined) : value;
+      // The response has null for a client that may not read the key.
+      const value = kind?.showsValue
+        ? (values.shift() ?? undefined)
+        : kind?.apply(own?.value, operation);
       if (request.method === "get" && own && own.value === undefined && !rounded.has(result)) {
         own.value = cloneOf(result.value);
       }
-      if (!writeKindOf({ op })?.argument || !(own || ephemeral)) continue;
-      if (op === "merge") next = own?.value === undefined ? undefined : merged(own.value, value);
+      if (!kind?.argument || !(own || ephemeral)) continue;
       let until = own?.until ?? 0;
-      const keepsExpiry =
-        op === "increment" && keep_ttl && until > this.#connection.clock.elapsed();
+      const keepsExpiry = kind.accumulates && keep_ttl && until > this.#connection.clock.elapsed();
       if (ttl_ms && !keepsExpiry) until = this.#connection.clock.elapsed() + ttl_ms;
-      this.owned.set(key, { value: next, until });
+      this.owned.set(key, { value, until });
       // Recompute the predicted set of ephemeral keys if it lacks this key. That can happen because
       // `claim` runs before `add` has generated its key, and is not called for `update`.
       if (!this.#claimed?.has(key)) this.dropClaims();
       // A resent write may have run on the previous socket. The node removes the key when that
       // socket closes, so renew the key on this one.
       if (ephemeral && request.state === "resent") this.#unrenewed.add(key);
-      // A merge has made the key ephemeral. Fetch its whole value, which a renewal needs.
-      if (op === "merge" && !own)
+      // A patch has made the key ephemeral. Fetch its whole value, which a renewal needs.
+      if (kind.isPatch && !own)
         this.#requests.call({ method: "get", params: { key } }).catch(() => {});
     }
   }
@@ -116,7 +119,9 @@ export class EphemeralKeys {
     for (const request of requests) {
       const operations = operationsOf(request);
       const isDoubtful = operations.some(hasCondition) || request.isInRenewal;
-      for (const { op, key } of operations) if (isDoubtful || op !== "merge") written.add(key);
+      for (const operation of operations) {
+        if (isDoubtful || !writeKindOf(operation)?.isPatch) written.add(operation.key);
+      }
     }
     // A first attempt that is in flight runs before the renewal, and fails if the key is missing.
     const retried = requests.filter(

@@ -24,7 +24,7 @@
 
 import { abortReason, failure, NuntwistError } from "./errors.js";
 import { Throttle, ThrottleAdvice } from "./throttle.js";
-import { WRITE_KINDS } from "./write_kinds.js";
+import { accumulates, writeKindOf } from "./write_kinds.js";
 
 /** @import { ClientConnection } from "./connection.js" */
 /** @import { Outbox } from "./outbox.js" */
@@ -109,7 +109,10 @@ export const hasCondition = ({ if_version, if_exists }) => (if_version ?? if_exi
  * is safe without a sequence number.
  * @param {Call} call */
 const isPresenceWrite = ({ method, params }) =>
-  params.ephemeral && WRITE_KINDS.get(method)?.argument === "value" && !hasCondition(params);
+  params.ephemeral &&
+  writeKindOf({ op: method }) &&
+  !accumulates({ op: method }) &&
+  !hasCondition(params);
 
 /** The requests of a session. Each is retried on every new socket until it has a response. */
 export class Requests {

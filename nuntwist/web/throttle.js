@@ -3,6 +3,7 @@
 
 import { invalid } from "./errors.js";
 import { isObject } from "./values.js";
+import { removesFile } from "./write_kinds.js";
 
 /** @import { Call, PendingRequest } from "./requests.js" */
 
@@ -16,13 +17,12 @@ export const MAX_UNANSWERED = 10;
 const BURST_WRITES = 3;
 const BURST_MS = 1000;
 
-/** Throw `invalid` if the parameters of a throttled write cannot be combined with others.
- * @param {string} method @param {any} params */
-export const checkThrottled = (method, params) => {
-  const name = ["signal", "if_version", "if_exists"].find((option) => params[option] != null);
+/** Throw `invalid` if a throttled write cannot be combined with others.
+ * @param {any} operation */
+export const checkThrottled = (operation) => {
+  const name = ["signal", "if_version", "if_exists"].find((option) => operation[option] != null);
   if (name) throw invalid("throttle", `excludes "${name}"`);
-  const file = params.value?.file;
-  if (isObject(file) || (file === null && method === "merge")) {
+  if (isObject(operation.value?.file) || removesFile(operation)) {
     throw invalid("throttle", 'excludes the field "file": merge only the fields that change');
   }
 };
@@ -31,12 +31,12 @@ export const checkThrottled = (method, params) => {
  * second merges into a field that the first replaces or removes.
  * @param {any} first @param {any} second @returns {object | undefined} */
 const combinedPatch = (first, second) => {
-  if (!isObject(first) || !isObject(second)) return undefined;
+  if (!isObject(first) || !isObject(second)) return;
   const fields = new Map(Object.entries(first));
   for (const [name, field] of Object.entries(second)) {
     const mergesAgain = isObject(field) && fields.has(name);
     const combined = mergesAgain ? combinedPatch(fields.get(name), field) : field;
-    if (combined === undefined) return undefined;
+    if (combined === undefined) return;
     fields.set(name, combined);
   }
   return Object.fromEntries(fields);
@@ -70,12 +70,12 @@ export class Throttle {
    * @param {Call} call @returns {{request: PendingRequest, value: any} | undefined} */
   combination({ method, params }) {
     const request = this.#open.get(params.key);
-    if (request?.method !== method) return undefined;
+    if (request?.method !== method) return;
     const lifetime = /** @type {const} */ (["ttl_ms", "ephemeral", "keep_ttl"]);
-    if (lifetime.some((name) => request.params[name] !== params[name])) return undefined;
+    if (lifetime.some((name) => request.params[name] !== params[name])) return;
     const value =
       method === "set" ? params.value : combinedPatch(request.params.value, params.value);
-    return value === undefined ? undefined : { request, value };
+    if (value !== undefined) return { request, value };
   }
 
   /** Whether an open write must still wait.

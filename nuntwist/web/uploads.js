@@ -3,6 +3,7 @@
 import { abortReason, failure, NuntwistError, safely } from "./errors.js";
 import { operationsOf } from "./requests.js";
 import { copyOf, matches } from "./values.js";
+import { removesFile } from "./write_kinds.js";
 
 /** @import { ClientConnection } from "./connection.js" */
 /** @import { UploadOptions } from "./nuntwist.js" */
@@ -107,8 +108,9 @@ export class Uploads {
   /** Supersede the uploads whose keys or files a call removes. @param {Call} call */
   onCall(call) {
     if (!this.#running.size) return;
-    for (const { op, key, pattern, value } of operationsOf(call)) {
-      if (op !== "remove" && (op !== "merge" || value?.file !== null)) continue;
+    for (const operation of operationsOf(call)) {
+      const { op, key, pattern } = operation;
+      if (op !== "remove" && !removesFile(operation)) continue;
       for (const other of this.#running.keys()) {
         if (pattern ? matches(pattern, other) : key === other) this.#supersede(other);
       }

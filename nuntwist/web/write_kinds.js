@@ -8,8 +8,14 @@ import { checked, CONDITIONS, merged, refusePattern, WRITE_OPTIONS } from "./val
  * @typedef {object} WriteKind
  * @property {"value" | "by"} [argument] The field from which the node computes the new value. A kind
  *   without one stores no value, and so takes no lifetime either.
- * @property {boolean} replaces Whether the write ignores the old value, and by default clears the
+ * @property {boolean} [replaces] Whether the write ignores the old value, and by default clears the
  *   key's lifetime.
+ * @property {boolean} [isPatch] Whether its value is a merge patch, which needs an existing key, and
+ *   in which null removes a field.
+ * @property {boolean} [accumulates] Whether the write adds to the old value, and so is not
+ *   idempotent. With `keep_ttl`, it does not restart a running TTL.
+ * @property {boolean} [showsValue] Whether the response includes the new value. A kind that
+ *   accumulates needs it, because the client may not know the old value.
  * @property {(before: any, operation: Operation) => any} apply Predicts the new value; undefined
  *   stands for a missing key. */
 
@@ -20,17 +26,18 @@ export const WRITE_KINDS = new Map(
       set: { argument: "value", replaces: true, apply: (_, { value }) => value },
       merge: {
         argument: "value",
-        replaces: false,
+        isPatch: true,
         // The node refuses to merge into a missing key.
         apply: (before, { value }) => (before === undefined ? before : merged(before, value)),
       },
       increment: {
         argument: "by",
-        replaces: false,
+        accumulates: true,
+        showsValue: true,
         apply: (before = 0, { by = 1 }) => (Number.isInteger(before) ? before + by : before),
       },
-      remove: { replaces: true, apply: () => undefined },
-      check: { replaces: false, apply: (before) => before },
+      remove: { replaces: true, apply: () => {} },
+      check: { apply: (before) => before },
     }),
   ),
 );
@@ -38,6 +45,14 @@ export const WRITE_KINDS = new Map(
 /** Return the kind of an operation; undefined for another request, such as a plugin's command.
  * @param {{op?: string}} operation */
 export const writeKindOf = ({ op = "set" }) => WRITE_KINDS.get(op);
+
+/** Whether an operation is not idempotent. @param {{op?: string}} operation */
+export const accumulates = (operation) => writeKindOf(operation)?.accumulates;
+
+/** Whether an operation removes the file of its key, and keeps the key.
+ * @param {{op?: string, value?: any}} operation */
+export const removesFile = (operation) =>
+  operation.value?.file === null && writeKindOf(operation)?.isPatch;
 
 /** Throw `invalid` if an operation of a transaction has an unknown `op`, an unknown option, a
  * missing argument or a wrong type.

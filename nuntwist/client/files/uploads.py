@@ -16,6 +16,7 @@ from nuntwist.client.errors import Conflict, Timeout
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.values import Body, matches
 from nuntwist.client.waiting import GiveUp
+from nuntwist.client.write_kinds import write_kind_of
 
 
 class Upload:
@@ -80,7 +81,7 @@ class Upload:
             return matches(operation["pattern"], self._key)
         if operation.get("key") != self._key:
             return False
-        if operation["op"] == "merge":
+        if write_kind_of(operation["op"]).is_patch:
             with suppress(MsgspecError):
                 fields = json.decode(operation.get("value", b""), type=dict[str, Raw])
                 return fields.get("file") == Raw(b"null")

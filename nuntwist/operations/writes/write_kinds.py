@@ -35,6 +35,8 @@ class WriteKind:
     :ivar help: one sentence for the reference; empty if the kind exists only in transactions.
     :ivar takes: the main parameters of its method, optional ones in brackets.
     :ivar replaces: whether the write ignores the old value, and so also clears the key's lifetime.
+    :ivar accumulates: whether the write adds to the old value, and so is not idempotent. With
+        ``keep_ttl``, it does not restart a running TTL.
     :ivar shows_value: whether the result includes the new value.
     """
 
@@ -43,6 +45,7 @@ class WriteKind:
     help: str = ""
     takes: str = "key value"
     replaces: bool = False
+    accumulates: bool = False
     shows_value: bool = False
 
     @property
@@ -95,7 +98,12 @@ KINDS: Final = {
     "set": WriteKind(Action.WRITE, _set, "Sets a key.", replaces=True),
     "merge": WriteKind(Action.WRITE, _merge, "Sets fields of an object (RFC 7396)."),
     "increment": WriteKind(
-        Action.INCREMENT, _increment, "Adds to an integer.", "key [by]", shows_value=True
+        right=Action.INCREMENT,
+        compute=_increment,
+        help="Adds to an integer.",
+        takes="key [by]",
+        accumulates=True,
+        shows_value=True,
     ),
     "remove": WriteKind(
         right=Action.REMOVE,

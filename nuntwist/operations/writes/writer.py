@@ -563,7 +563,7 @@ class Writer:
             # The owner id of an ephemeral key includes a node address. If the owning session
             # writes, update the id, because the session may have reconnected to another node.
             saved_owner = author.owner if owns(author, database, old) else lifetime.owner
-            if write.kind == "increment" and write.keep_ttl:
+            if KINDS[write.kind].accumulates and write.keep_ttl:
                 # The first increment starts the TTL, so that a busy counter expires too.
                 expires = lifetime.expires or expires
             return expires or lifetime.expires, owner or saved_owner

@@ -8,7 +8,7 @@ export type Timed = Operation & {
 };
 export type Overlay = {
     operations: Set<Timed>;
-    increments: number;
+    accumulating: number;
     base: any;
     last?: Timed;
     prediction?: Prediction;
@@ -22,8 +22,8 @@ export type Prediction = {
  * applied.
  *
  * The change notification of a write arrives before its response, and does not name the writer.
- * Applying a `set`, `merge` or `remove` twice is harmless, but an increment is not idempotent. So a
- * key with pending increments ignores notifications, and uses the sums in the responses. */
+ * Applying a write twice is harmless, unless its kind accumulates, as an increment does. So a key
+ * with such a pending write ignores notifications, and follows the responses. */
 export declare class Pending {
     #private;
     /** @param {SubscriptionState} state
@@ -38,9 +38,9 @@ export declare class Pending {
     written(pattern: string): string[];
     /** Whether no earlier operation on the same key is pending. @param {Operation} operation */
     isFirst(operation: Operation): boolean;
-    /** Whether an increment of the same key is pending after this operation.
+    /** Whether an accumulating write of the same key is pending after this operation.
      * @param {Operation} operation */
-    precedesIncrement(operation: Operation): boolean;
+    precedesAccumulating(operation: Operation): boolean;
     /** Whether a key has a pending operation with exactly this `time`.
      * @param {string} key
      * @param {any} time */
@@ -64,8 +64,8 @@ export declare class Pending {
      * apply.
      * @param {string[]} keys */
     rebase(keys: string[]): void;
-    /** Change a pending operation, without moving it in the queue. It must not be or become an
-     * increment.
+    /** Change a pending operation, without moving it in the queue. Neither its old nor its new kind
+     * may accumulate.
      * @param {Operation} operation @param {Partial<Operation>} fields */
     revise(operation: Operation, fields: Partial<Operation>): void;
     /** Stop applying a write optimistically, because it is now in the node's state or has failed.

@@ -5,9 +5,9 @@ export declare const THROTTLE_MS = 50;
 /** A key waits while this many of its writes or messages have no response, so that a slow line does
  * not fill with outdated values. */
 export declare const MAX_UNANSWERED = 10;
-/** Throw `invalid` if the parameters of a throttled write cannot be combined with others.
- * @param {string} method @param {any} params */
-export declare const checkThrottled: (method: string, params: any) => void;
+/** Throw `invalid` if a throttled write cannot be combined with others.
+ * @param {any} operation */
+export declare const checkThrottled: (operation: any) => void;
 /** The throttled writes of a session. */
 export declare class Throttle {
     #private;
