@@ -185,10 +185,6 @@ class NodeError(Exception):
     """The base class of the exceptions of a node and of its command line."""
 
 
-NuntwistError = NodeError
-"""The name before release 2.1.0, which plugins may still use."""
-
-
 class CommandError(NodeError):
     """A request is refused; nothing has changed.
 

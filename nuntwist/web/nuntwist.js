@@ -93,8 +93,6 @@ export { NuntwistError, REMOVE };
  * @template S
  * @typedef {(state: S, changed: Set<string>, prefixes: Map<string, number>,
  *   metadata: Metadata) => void} WatchCallback */
-/** The earlier name of `WatchCallback`.
- * @template S @typedef {WatchCallback<S>} Tell */
 /** `pending` has the keys of a result that have pending writes. `fromCache` says that the node has
  * not confirmed the result yet. `truncated` says that a query without `limit` or `last` matches
  * more than the 1,000 keys of the result. A callback that declares this fourth parameter is also

@@ -80,7 +80,6 @@ export type Query = {
 };
 export type Bound = string | number | boolean | null;
 export type WatchCallback<S> = (state: S, changed: Set<string>, prefixes: Map<string, number>, metadata: Metadata) => void;
-export type Tell<S> = WatchCallback<S>;
 export type Metadata = {
     pending: Set<string>;
     fromCache: boolean;
