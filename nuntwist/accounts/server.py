@@ -75,12 +75,9 @@ def _clean_forever() -> None:
     # The models can be imported only after Django is set up.
     from nuntwist.accounts import database, sessions
 
-    cleaners = [sessions.delete_long_unfinished, sessions.delete_expired]
     while True:
         try:
-            for clean in cleaners:
-                clean()
-            cleaners = [sessions.delete_expired]
+            sessions.delete_expired()
         except Error as error:
             _logger.error("Expired sessions were not deleted. %s", database.describe(error))
         database.release_connection()

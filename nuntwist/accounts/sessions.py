@@ -85,15 +85,3 @@ def delete_expired() -> None:
     while keys := list(abandoned.values_list("pk", flat=True)[:BATCH_ROWS]):
         with database.write_transaction():
             abandoned.filter(pk__in=keys).delete()
-
-
-def delete_long_unfinished() -> None:
-    """Delete the sessions of unfinished sign-ins that were left by release 1.2.0, which gave them a
-    lifetime of 90 days."""
-    latest = timezone.now() + timedelta(seconds=SIGN_IN_SECONDS)
-    signed_in = UserSession.objects.values("session_key")
-    candidates = Session.objects.filter(expire_date__gt=latest).exclude(pk__in=signed_in)
-    for key in list(candidates.values_list("pk", flat=True)):
-        session = SessionStore(key)
-        if SESSION_KEY not in session:
-            session.delete(key)

@@ -12,7 +12,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from itertools import islice
 from typing import IO, Any, Final
 
@@ -47,7 +47,6 @@ from nuntwist.protocol.classic.fixed_texts import (
     NO_SUCH_BACKUP,
     NO_SUCH_RESTORE,
     OUTCOME_UNKNOWN,
-    RESTORE_NOT_FORWARDED,
 )
 from nuntwist.storage.backups.credentials import LeftOut
 from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
@@ -61,8 +60,6 @@ PIECE: Final = 256 << 10
 """The size of the archive chunk in one command, in bytes."""
 ENTRY_OVERHEAD: Final = 48
 """The most bytes that the log or a snapshot needs for an entry, beside its key and value."""
-MAX_CONNECTIONS: Final = 30
-"""How often a restore connects to find the primary among nodes that do not forward restores."""
 _BACKUP: Final = re.compile(r"backup ([0-9]{1,19}) ([0-9]{1,19})\n\Z")
 _LINKED: Final = re.compile(r'\{"database":"([^"]+)","family":"')
 _RESTORE: Final = re.compile(r"restore ([0-9]{1,19})\n\Z")
@@ -242,7 +239,9 @@ def send(
         file.seek(0)
         pieces = iter(lambda: file.read(PIECE * AT_ONCE), b"")
         linked = _linked(node, names or held) if mode != "new" else []
-        node, number = opened.enter_context(_begin(node, mode, names))
+        node = opened.enter_context(node.pinned())
+        begin = " ".join(["restore-begin", mode, "|".join(names)]).strip()
+        number = node.expect(begin, _RESTORE)[1]
         may_be_partly_applied = False
         try:
             if references.records:
@@ -291,22 +290,6 @@ def _regrouped(blocks: Iterable[bytes]) -> Iterator[bytes]:
             yield pending[:size]
             pending = pending[size:]
     yield pending
-
-
-@contextmanager
-def _begin(node: RemoteNode, mode: str, names: Sequence[str]) -> Iterator[tuple[RemoteNode, str]]:
-    """Begin a restore; yield the pinned node that has accepted it, and the id of the restore."""
-    command = " ".join(["restore-begin", mode, "|".join(names)]).strip()
-    for _ in range(MAX_CONNECTIONS):
-        with node.pinned() as pinned:
-            response = pinned.send(command)
-            if found := _RESTORE.match(response):
-                yield pinned, found[1]
-                return
-        # Up to release 2.2.0 only the primary accepts a restore. A load balancer may pick it next.
-        if not begins_with(response, *RESTORE_NOT_FORWARDED):
-            break
-    raise node.refusal(response)
 
 
 def _print_left_out(report: str) -> None:

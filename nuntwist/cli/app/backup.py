@@ -397,10 +397,9 @@ def _submit(request: RestoreRequest, is_running: bool) -> None:
 
 def _wait_for_server(request: RestoreRequest) -> None:
     deadline = time.monotonic() + RESTART_SECONDS
-    # The server holds this lock through all restarts of its node, unless it is of release 2.1.0.
-    was_locked = is_lock_held(data_directory())
     while request.pending.exists() or request.finished.exists():
-        if was_locked and not is_lock_held(data_directory()):
+        # The server holds this lock through all restarts of its node.
+        if not is_lock_held(data_directory()):
             remark("The server has stopped: see its log.")
             return
         if time.monotonic() > deadline:

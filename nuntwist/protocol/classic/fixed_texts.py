@@ -20,8 +20,3 @@ replace a database begins with the same text."""
 NO_SUCH_BACKUP: Final = b"no such backup"
 NO_SUCH_RESTORE: Final = b"no such restore"
 OUTCOME_UNKNOWN: Final = b"outcome unknown"
-RESTORE_NOT_FORWARDED: Final = (
-    b"restore on the primary",
-    b"the primary does not know this command",
-)
-"""How the refusal of a restore begins if the secondary, or its primary, is older than 2.3.0."""

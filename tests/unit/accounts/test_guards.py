@@ -12,7 +12,6 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 import requests
-from django.conf import settings
 
 from nuntwist.accounts import config, limits
 from nuntwist.accounts.limits import OnceAMinute
@@ -109,19 +108,6 @@ def test_unfinished_sign_ins_are_deleted_after_minutes(server: Server) -> None:
     assert counts_after(hours=89 * 24) == [1, 1, 1, 1]
     assert not ann.grant()["guest"]
     assert counts_after(hours=24) == [0, 0, 1, 1]
-
-
-def test_sessions_of_an_older_release_are_kept_only_if_they_have_a_user(server: Server) -> None:
-    ann = Browser("10.0.0.1")
-    with mock.patch.object(settings, "SESSION_ENGINE", "django.contrib.sessions.backends.db"):
-        ann.sign_in("ann@a.test")
-        Browser("10.6.6.6").post(GITHUB)
-    server.rows("usersessions.UserSession").delete()
-    server.module("sessions").delete_long_unfinished()
-    assert server.rows("sessions.Session").count() == 1
-    returned = Browser("10.0.0.1")
-    returned.cookies = ann.cookies
-    assert returned.grant()["email"] == "ann@a.test"
 
 
 def test_the_oldest_session_of_an_account_ends_at_the_session_limit(server: Server) -> None:

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.cli.archive_transfer import AT_ONCE, MAX_CONNECTIONS
-from nuntwist.cluster.forwarding.executor import NOT_KNOWN
+from nuntwist.cli.archive_transfer import AT_ONCE
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.archive_nodes import FILE, fresh, net, node
 from tests.support.memory_nodes.fake_node import Network, Run, is_refused, run
@@ -121,17 +120,6 @@ def test_a_commit_during_a_failover_has_an_unknown_outcome(
     run("-h", "http://a", "backup", FILE)
     net.faults = lambda body: f"valid auth\n;{error}" if "restore-commit" in body else None
     is_refused(run("-h", "http://b", "restore", FILE), "were restored is not known.")
-
-
-@pytest.mark.parametrize("error", ["restore on the primary, whose", NOT_KNOWN.message.decode()])
-def test_a_restore_looks_for_the_primary_among_older_nodes(
-    run: Run, net: Network, error: str
-) -> None:
-    run("-h", "http://a", "backup", FILE)
-    refusals = iter([f"valid auth\n;{error}"] * (MAX_CONNECTIONS + 2))
-    net.faults = lambda body: next(refusals, None) if "restore-begin" in body else None
-    is_refused(run("-h", "http://b", "restore", FILE), error)
-    assert run("-h", "http://b", "restore", FILE).status == 0
 
 
 @pytest.mark.parametrize(("word", "dropped"), [("backup-read", 1), ("backup-begin", 0)])

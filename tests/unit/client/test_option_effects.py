@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-import msgspec
 import pytest
 
 from nuntwist.app import App, Context, QueryContext
@@ -21,7 +20,6 @@ from nuntwist.client.database import Database
 from nuntwist.database.database import JOB_PREFIX
 from nuntwist.operations.context import context as context_module
 from nuntwist.operations.writes.write_kinds import KINDS
-from nuntwist.protocol.calls.requests import Write
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDatabase, memory_admin
 
@@ -222,8 +220,3 @@ def test_only_an_explicit_false_clears_the_ttl_of_a_merge(surface: str, keep_ttl
     trial.call(surface, "merge", ("items/a", {"rank": 2}), {"keep_ttl": keep_ttl})
     lifetimes = trial.node.node.catalogue.by_name[b"board"].lifetimes
     assert (b"items/a" in lifetimes.by_key) == (keep_ttl is not False)
-
-
-def test_a_merge_that_a_node_of_2_0_forwards_keeps_the_ttl() -> None:
-    fields = ["Write", "json", "merge", b"k", b"{}", 1, None, None, None, False, False]
-    assert KINDS["merge"].keeps_lifetime(msgspec.convert(fields, Write))

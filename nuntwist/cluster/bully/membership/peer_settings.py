@@ -23,7 +23,7 @@ class PeerSettings:
     def compare(self, node: int, hello: Hello) -> None:
         """Compare the settings that a node has announced."""
         if hello.election:
-            self.compare_election(node, hello.election)
+            self._compare_election(node, hello.election)
         mine = self._peers.options.plugins
         if hello.plugins not in (mine, self._plugins.get(node)):
             self._logger.warn(
@@ -35,7 +35,7 @@ class PeerSettings:
             )
         self._plugins[node] = hello.plugins
 
-    def compare_election(self, node: int, election: str) -> None:
+    def _compare_election(self, node: int, election: str) -> None:
         """Record the NUN_ELECTION of a node, and compare it."""
         is_new = election != self._peers.elections.get(node)
         self._peers.record_election(node, election)

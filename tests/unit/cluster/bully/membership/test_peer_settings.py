@@ -5,25 +5,17 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
-from msgspec import structs
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.cluster.bully.membership.discovery import Discovery
 from tests.support.memory_sets.memory_set import MemorySet
 
 
-@pytest.mark.parametrize("is_announced", [True, False], ids=["current", "older-release"])
 def test_another_election_is_named_once_until_it_is_changed(
-    monkeypatch: pytest.MonkeyPatch, is_announced: bool
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     nodes = MemorySet()
     nodes.run(5.0)
     assert nodes.primary() == 1
-    if not is_announced:
-        hello = Discovery.hello
-        monkeypatch.setattr(
-            Discovery, "hello", lambda self: structs.replace(hello(self), election="")
-        )
     nodes.kill(3)
     with monkeypatch.context() as patch, capturedLogs() as events:
         idle = Mock(make=lambda voter: Mock(number=0, primary=None, eligible=True))
@@ -33,7 +25,7 @@ def test_another_election_is_named_once_until_it_is_changed(
         nodes.run(30.0)
     assert not [event for event in events if "log_failure" in event]
     lines = [line for line in map(formatEvent, events) if "NUN_ELECTION" in line]
-    assert len(lines) == (4 if is_announced else 1)
+    assert len(lines) == 4
     difference = "the node at node-1:3014 has NUN_ELECTION=bully, but this one has idle"
     assert difference in nodes.nodes[3].admin().ask("cluster-state json")
     nodes.kill(3)
