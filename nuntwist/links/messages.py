@@ -86,8 +86,8 @@ class SiteHello(Struct, rename=_WIRE_NAMES):
 
 
 class _AnyHello(Struct):
-    """The part of ``SiteHello`` that all protocol versions share. Release 1.0.0 sends no
-    version."""
+    """The part of ``SiteHello`` that all protocol versions share. A site that sends no
+    version speaks version 1."""
 
     version: Count = 1
 

@@ -16,8 +16,7 @@ import { failure, isAboutRights, safely } from "./errors.js";
  * items by id, and `received` numbers the results in their order of arrival. A page is `queued`
  * until its subscription is `requested`, and is then `subscribed` or `refused`. `turn` is its place
  * in that queue. `scanned` is the number of its rows with those that the function has left out; it
- * is known only while the page is current, and a node of 2.1.0 does not send it. `latest`
- * has its last result as the node sent it.
+ * is known only while the page is current. `latest` has its last result as the node sent it.
  * @typedef {{size: number, after: string, until?: string, rows: Map<string, any>, received: number,
  *   state: "queued" | "requested" | "subscribed" | "refused", turn: number, stop?: () => void,
  *   scanned?: number, fromCache?: boolean, latest: {result?: CallResult},

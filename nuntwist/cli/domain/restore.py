@@ -305,7 +305,7 @@ def _restore_installation(archive: Path, changes: dict[str, str]) -> None:
 def _restore_data(archive: Path, options: list[str]) -> None:
     restore: tuple[str | Path, ...] = (_SERVER_NUN_DB, "restore", *options, archive)
     try:
-        # A replica set, and a release with the packages of 2.0.0, can only restore online.
+        # A replica set can only restore online.
         _run(*restore)
     except CliError:
         say("Trying again with the node stopped, which needs no memory for the current data.")

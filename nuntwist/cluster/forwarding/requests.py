@@ -61,7 +61,7 @@ class _SentCall(Struct, array_like=True, omit_defaults=True, gc=False):
     name: str = ""
     words: tuple[bytes | int, ...] = ()
     as_admin: bool = False
-    late_numbering: Numbering | None = None  # Unused, but release 2.2.0 reads this position.
+    late_numbering: Numbering | None = None  # Unused, but a part of this peer VERSION.
 
 
 _decode_call = msgpack.Decoder(_SentCall).decode

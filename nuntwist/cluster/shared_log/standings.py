@@ -18,10 +18,10 @@ class Standing(PeerMessage):
     :ivar is_reader: whether the sender is configured never to become primary.
     :ivar resigned: the last epoch in which the sender resigned as primary. Other nodes then take
         over without waiting for a timeout.
-    :ivar rule_settings: the names of the settings in access rules that the sender supports and that
-        release 1.1.0 did not have.
+    :ivar rule_settings: the settings in access rules that the sender supports, among
+        :data:`nuntwist.access.rule_compatibility.NEW_SETTINGS`.
     :ivar in_sync_set: the id of the sender's replica set if the sender is its primary or is in sync
-        with that primary; otherwise 0. Release 2.3.0 did not send this field, nor the next.
+        with that primary; otherwise 0.
     :ivar is_engine_slow: whether the sender's calls to the engine have been slow lately.
     """
 

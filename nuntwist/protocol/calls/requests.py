@@ -40,7 +40,7 @@ class Write(Struct, array_like=True, tag=True, gc=False):
     :ivar lifetime: for a write that an admin replays after a failover has lost it, the original
         expiry time of the key (milliseconds since 1970) and the session that owned it.
     :ivar clears_ttl: whether the client has explicitly turned ``keep_ttl`` off, so that ``merge``
-        and ``increment`` end the lifetime too. Nodes of 2.0.0 send False for an omitted option.
+        and ``increment`` end the lifetime too. An omitted ``keep_ttl`` is also False.
     """
 
     source: WriteSource

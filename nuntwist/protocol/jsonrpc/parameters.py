@@ -195,8 +195,7 @@ class LoginParams(Struct, forbid_unknown_fields=True):
 
     :ivar token: empty at the first login of an anonymous visitor.
     :ivar session: a secret name with which the client resumes its session after a reconnect.
-    :ivar client: ``pause`` if the client handles the event ``paused``. Older nodes accept any text
-        here, while they would refuse a new parameter.
+    :ivar client: ``pause`` if the client handles the event ``paused``. Any other text is accepted.
     """
 
     database: str

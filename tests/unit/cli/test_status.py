@@ -83,9 +83,9 @@ def test_data_near_the_memory_limit_is_a_problem_but_no_failure(size: int, effec
     nodes.run(1.0)
     reports = states(nodes, 1, 2, 3)
     del reports[2]["memory_warning"]
-    primary, secondary, older_release = column(members(reports), "problem")
+    primary, secondary, without_warning = column(members(reports), "problem")
     assert effect in primary
-    assert (secondary, older_release) == (primary, None)
+    assert (secondary, without_warning) == (primary, None)
     assert not without_writes(reports)
 
 

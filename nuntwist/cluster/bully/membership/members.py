@@ -63,14 +63,14 @@ class Hello(PeerMessage):
     :ivar position: where the sender's log ends.
     :ivar plugins: the names of its plugins, in their order.
     :ivar reader: whether it is a reader, which never becomes a member.
-    :ivar rule_settings: the names of the settings in access rules that the sender supports and that
-        release 1.1.0 did not have.
+    :ivar rule_settings: the settings in access rules that the sender supports, among
+        :data:`nuntwist.access.rule_compatibility.NEW_SETTINGS`.
     :ivar unsettled: whether the sender may be a copy (:mod:`nuntwist.server.copies`).
     :ivar restored: the snapshots from which it has started, until it is a member.
     :ivar refused: the ids of the replica sets that lack those snapshots.
     :ivar nominee: the id of the node that may create a replica set from snapshots; 0 for none.
     :ivar restored_from: the snapshots from which its replica set was created, if any.
-    :ivar election: its NUN_ELECTION; empty for a reader, and for release 2.3.0 or earlier.
+    :ivar election: its NUN_ELECTION; empty for a reader.
     """
 
     set_id: int
