@@ -7,56 +7,50 @@ name works even if its IPv6 or its IPv4 packets are dropped.
 
 from __future__ import annotations
 
-import errno
 import os
-import selectors
 import socket
-import time
-from contextlib import ExitStack
-from typing import Final, cast
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from aiohappyeyeballs import AddrInfoType
 
 ATTEMPT_DELAY: Final = 0.25
 """The seconds without a response after which the next address is tried too."""
 
 
 def open_socket(host: str, port: int, timeout: float) -> socket.socket:
-    """Return a socket that is connected to the first address of a host that accepts.
+    """Return a socket that is connected to the first address of a host that accepts. The calling
+    thread must not be running an event loop of asyncio.
 
     :param timeout: the seconds that connecting, and each later call of the socket, may take.
-    :raise OSError: if no address accepts. A refusal is preferred to the other errors, because it
-        comes from the host itself.
+    :raise OSError: if no address accepts. If their errors differ, its message lists them.
     """
-    untried = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    deadline = time.monotonic() + timeout
-    errors: list[OSError] = []
-    with selectors.DefaultSelector() as pending, ExitStack() as sockets:
-        while untried or pending.get_map():
-            if untried:
-                family, kind, protocol, _, address = untried.pop(0)
-                try:
-                    attempt = sockets.enter_context(socket.socket(family, kind, protocol))
-                    attempt.setblocking(False)
-                    _check(attempt.connect_ex(address))
-                except OSError as error:
-                    errors.append(error)
-                    continue
-                pending.register(attempt, selectors.EVENT_WRITE)
-            remaining = deadline - time.monotonic()
-            if remaining <= 0:
-                errors.insert(0, TimeoutError("timed out"))
-                break
-            for key, _ in pending.select(min(remaining, ATTEMPT_DELAY)):
-                attempt = cast(socket.socket, pending.unregister(key.fileobj).fileobj)
-                try:
-                    _check(attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
-                except OSError as error:
-                    errors.append(error)
-                else:
-                    attempt.settimeout(timeout)
-                    return attempt.dup()
-    raise next((error for error in errors if isinstance(error, ConnectionRefusedError)), errors[0])
+    addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    if len(addresses) == 1:
+        family, kind, protocol, _, address = addresses[0]
+        with socket.socket(family, kind, protocol) as attempt:
+            attempt.settimeout(timeout)
+            attempt.connect(address)
+            return attempt.dup()
+    connected = _race(addresses, timeout)
+    connected.settimeout(timeout)
+    return connected
 
 
-def _check(code: int) -> None:
-    if code not in (0, errno.EINPROGRESS):
-        raise OSError(code, os.strerror(code))
+def _race(addresses: Sequence[AddrInfoType], timeout: float) -> socket.socket:
+    # Import late, because asyncio would slow the start of every command.
+    import asyncio
+
+    from aiohappyeyeballs import start_connection
+
+    connecting = start_connection(addresses, happy_eyeballs_delay=ATTEMPT_DELAY)
+    try:
+        return asyncio.run(asyncio.wait_for(connecting, timeout))
+    except TimeoutError:
+        raise TimeoutError("timed out") from None
+    except OSError as error:
+        if error.errno is None:
+            raise
+        # The text of asyncio is "Connect call failed", whatever the reason.
+        raise OSError(error.errno, os.strerror(error.errno)) from None

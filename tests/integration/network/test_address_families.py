@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -18,8 +19,8 @@ from tests.support.processes.harness import LIMIT, Process, post, wait_until
 from tests.support.processes.ports import free_ports
 
 Address = tuple[str, int]
-UNREACHABLE = ("224.0.0.1", 1)
-"""TCP cannot connect to a multicast address."""
+UNREACHABLE = ("::1", 1)
+"""``resolve_to`` gives this address a family that no machine supports."""
 OPENERS = [
     pytest.param(lambda: sockets.open_socket("name", 1, LIMIT), id="blocking"),
     pytest.param(
@@ -48,7 +49,11 @@ def port() -> int:
 
 
 def resolve_to(monkeypatch: pytest.MonkeyPatch, *addresses: Address) -> None:
-    found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", address) for address in addresses]
+    families = {UNREACHABLE: socket.AF_UNSPEC}
+    found = [
+        (families.get(address, socket.AF_INET), socket.SOCK_STREAM, 0, "", address)
+        for address in addresses
+    ]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: list(found))
 
 
@@ -65,8 +70,20 @@ def test_a_client_gets_past_addresses_that_are_silent_or_refuse(
 
 def test_an_unreachable_address_does_not_hide_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
     resolve_to(monkeypatch, UNREACHABLE, ("127.0.0.1", free_ports(1)[0]), UNREACHABLE)
-    with pytest.raises(ConnectionRefusedError):
+    with pytest.raises(OSError, match=rf"\[Errno {errno.ECONNREFUSED}\]"):
         sockets.open_socket("name", 1, LIMIT)
+
+
+def test_a_refusal_by_all_addresses_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    resolve_to(monkeypatch, *(("127.0.0.1", port) for port in free_ports(2)))
+    with pytest.raises(ConnectionRefusedError, match="Connection refused"):
+        sockets.open_socket("name", 1, LIMIT)
+
+
+def test_silent_addresses_time_out(silent: Address, monkeypatch: pytest.MonkeyPatch) -> None:
+    resolve_to(monkeypatch, silent, silent)
+    with pytest.raises(TimeoutError, match="timed out"):
+        sockets.open_socket("name", 1, 0.5)
 
 
 def test_a_node_with_a_worker_listens_on_both_wildcards(tmp_path: Path, port: int) -> None:
