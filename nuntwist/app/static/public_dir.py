@@ -11,6 +11,7 @@ during the download, the connection is aborted, so that no client receives a mix
 
 from __future__ import annotations
 
+import mimetypes
 import os
 import re
 import stat
@@ -50,64 +51,36 @@ PIECE: Final = 64 << 10
 PIECES_A_TURN: Final = 8
 """The maximum number of chunks that all downloads together send in one reactor iteration, so that
 downloads do not delay other clients."""
-_EXTENSIONS: Final = {
-    "application/epub+zip": "epub",
-    "application/json": "json map",
-    "application/manifest+json": "webmanifest",
-    "application/msword": "doc",
-    "application/pdf": "pdf",
-    "application/postscript": "eps ps",
-    "application/rtf": "rtf",
-    "application/vnd.apple.mpegurl": "m3u m3u8",
-    "application/vnd.ms-excel": "xls",
-    "application/vnd.ms-powerpoint": "ppt",
-    "application/wasm": "wasm",
-    "application/x-tar": "tar",
-    "application/xhtml+xml": "xhtml",
-    "application/xml": "rdf xsl",
-    "application/zip": "zip",
-    "audio/aac": "aac",
-    "audio/flac": "flac",
-    "audio/mp4": "m4a",
-    "audio/mpeg": "mp3",
-    "audio/ogg": "ogg",
-    "audio/opus": "opus",
-    "audio/x-wav": "wav",
-    "font/otf": "otf",
-    "font/ttf": "ttf",
-    "font/woff": "woff",
-    "font/woff2": "woff2",
-    "image/avif": "avif",
-    "image/bmp": "bmp",
-    "image/gif": "gif",
-    "image/heic": "heic",
-    "image/jpeg": "jpeg jpg",
-    "image/png": "png",
-    "image/svg+xml": "svg",
-    "image/tiff": "tif tiff",
-    "image/vnd.microsoft.icon": "ico",
-    "image/webp": "webp",
-    "text/calendar": "ics",
-    "text/css": "css",
-    "text/csv": "csv",
-    "text/html": "htm html",
-    "text/javascript": "js mjs",
-    "text/markdown": "md",
-    "text/plain": "srt txt",
-    "text/tab-separated-values": "tsv",
-    "text/vtt": "vtt",
-    "text/x-vcard": "vcf",
-    "text/xml": "xml",
-    "video/mp4": "mp4",
-    "video/mpeg": "mpeg mpg",
-    "video/quicktime": "mov",
-    "video/webm": "webm",
+TYPES: Final = mimetypes.MimeTypes().types_map[True] | {
+    ".epub": "application/epub+zip",
+    ".flac": "audio/flac",
+    ".gz": "application/gzip",
+    ".ics": "text/calendar",
+    ".js": "text/javascript",
+    ".m4a": "audio/mp4",
+    ".map": "application/json",
+    ".md": "text/markdown",
+    ".mjs": "text/javascript",
+    ".ogg": "audio/ogg",
+    ".otf": "font/otf",
+    ".rtf": "application/rtf",
+    ".ttf": "font/ttf",
+    ".wav": "audio/x-wav",
+    ".webp": "image/webp",
+    ".woff": "font/woff",
+    ".woff2": "font/woff2",
+    ".xhtml": "application/xhtml+xml",
 }
-TYPES: Final = {
-    f".{extension}": kind for kind, names in _EXTENSIONS.items() for extension in names.split()
-}
-"""The content type of each file name extension. The table of ``mimetypes`` is not used, because it
-differs between versions of Python."""
+"""The content type of each file name extension. A new ``MimeTypes`` has only Python's own table,
+and not the machine's. The additions are missing there in some versions of Python, or differ."""
+_ASSET_EXTENSION: Final = re.compile(
+    r"\.(?:aac|avif|bmp|css|csv|doc|eps|epub|flac|gif|heic|htm|html|ico|ics|jpeg|jpg|js|json|m3u"
+    r"|m3u8|m4a|map|md|mjs|mov|mp3|mp4|mpeg|mpg|ogg|opus|otf|pdf|png|ppt|ps|rdf|rtf|srt|svg|tar"
+    r"|tif|tiff|tsv|ttf|txt|vcf|vtt|wasm|wav|webm|webmanifest|webp|woff|woff2|xhtml|xls|xml|xsl"
+    r"|zip)"
+)
+"""A missing file with such an extension gets no fallback page. ``TYPES`` also has extensions such
+as ``.ai`` and ``.me``, with which the route of a page may end."""
 _COMPRESSIBLE: Final = re.compile(r"^text/|(json|xml|wasm|/[ot]tf)$")
 _PAGE_TYPES: Final = re.compile(r"html|css|javascript|json|wasm|^font/")
 """A page needs files of these types to work, so they do not count as downloads."""
@@ -173,8 +146,8 @@ def _is_hidden(names: Sequence[str]) -> bool:
     return any(name.startswith(".") for name in checked)
 
 
-def _type_of(name: str) -> str | None:
-    return TYPES.get(os.path.splitext(name)[1].lower())
+def _extension_of(name: str) -> str:
+    return os.path.splitext(name)[1].lower()
 
 
 def _is_hashed(names: Sequence[str]) -> bool:
@@ -199,7 +172,9 @@ def _is_navigation(request: Request, names: Sequence[str]) -> bool:
 
     Such a request falls back to ``200.html``, ``404.html`` or ``index.html``.
     """
-    is_reserved = bool(names) and (names[0] in ("v1", WELL_KNOWN) or bool(_type_of(names[-1])))
+    is_reserved = bool(names) and (
+        names[0] in ("v1", WELL_KNOWN) or _ASSET_EXTENSION.fullmatch(_extension_of(names[-1]))
+    )
     return not is_reserved and b"text/html" in (request.getHeader(b"accept") or b"")
 
 
@@ -279,7 +254,7 @@ class PublicFiles(HttpHandler):
         is_public = path.startswith(root) and not _is_hidden(path.removeprefix(root).split("/"))
         if not (is_public and stat.S_ISREG(status.st_mode)):
             return None
-        content_type = _type_of(names[-1]) or "application/octet-stream"
+        content_type = TYPES.get(_extension_of(names[-1]), "application/octet-stream")
         if content_type.startswith("text/"):
             content_type += "; charset=utf-8"
         return _File(path, status.st_size, _tag_of(status), content_type)

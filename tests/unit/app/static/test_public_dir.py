@@ -11,6 +11,7 @@ from typing import NamedTuple
 import pytest
 
 from nuntwist.app.static import gzip_cache
+from nuntwist.app.static.public_dir import TYPES
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport
 from tests.fuzz.target import nothing_fails
@@ -186,7 +187,7 @@ def test_a_missing_asset_or_api_path_gets_no_fallback_page(
         ("a.wasm", "application/wasm"),
         ("a.woff2", "font/woff2"),
         ("a.unknown", "application/octet-stream"),
-        ("a.html.gz", "application/octet-stream"),
+        ("a.html.gz", "application/gzip"),
         ("a", "application/octet-stream"),
     ],
 )
@@ -196,6 +197,36 @@ def test_the_content_type_follows_the_file_extension(
     (public / name).touch()
     headers = get(f"/{name}").headers
     assert (headers["content-type"], headers["x-content-type-options"]) == (content_type, "nosniff")
+
+
+COMMON_TYPES = """
+    epub=application/epub+zip json,map=application/json webmanifest=application/manifest+json
+    doc=application/msword pdf=application/pdf eps,ps=application/postscript rtf=application/rtf
+    m3u,m3u8=application/vnd.apple.mpegurl xls=application/vnd.ms-excel
+    ppt=application/vnd.ms-powerpoint wasm=application/wasm tar=application/x-tar
+    xhtml=application/xhtml+xml rdf,xsl=application/xml zip=application/zip aac=audio/aac
+    flac=audio/flac m4a=audio/mp4 mp3=audio/mpeg ogg=audio/ogg opus=audio/opus wav=audio/x-wav
+    otf=font/otf ttf=font/ttf woff=font/woff woff2=font/woff2 avif=image/avif bmp=image/bmp
+    gif=image/gif heic=image/heic jpeg,jpg=image/jpeg png=image/png svg=image/svg+xml
+    tif,tiff=image/tiff ico=image/vnd.microsoft.icon webp=image/webp ics=text/calendar
+    css=text/css csv=text/csv htm,html=text/html js,mjs=text/javascript md=text/markdown
+    srt,txt=text/plain tsv=text/tab-separated-values vtt=text/vtt vcf=text/x-vcard xml=text/xml
+    mp4=video/mp4 mpeg,mpg=video/mpeg mov=video/quicktime webm=video/webm
+"""
+
+
+def test_the_common_extensions_have_the_same_types_in_every_version_of_python() -> None:
+    for row in COMMON_TYPES.split():
+        extensions, content_type = row.split("=")
+        for extension in extensions.split(","):
+            assert TYPES[f".{extension}"] == content_type
+
+
+@pytest.mark.parametrize("path", ["/sites/example.ai", "/users/ann@example.me"])
+def test_a_route_that_ends_like_a_rare_extension_gets_the_fallback_page(
+    get: Get, path: str
+) -> None:
+    assert get(path, NAVIGATION).body == b"index.html"
 
 
 # -- versions and ranges --
