@@ -19,6 +19,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from nuntwist.accounts.sign_up import SignUpPolicy
 from nuntwist.base.addresses import has_credentials, is_postgresql
+from nuntwist.base.flushing import sync_directory, write_then_rename
 from nuntwist.base.service_links import is_service_link
 from nuntwist.errors import NodeError
 
@@ -223,7 +224,7 @@ def open_data(directory: Path) -> str:
         missing = [folder for folder in path.parents if not folder.exists()]
         directory.mkdir(parents=True, exist_ok=True)
         for folder in missing:
-            _flush(folder.parent)
+            sync_directory(folder.parent)
         tempfile.TemporaryFile(dir=directory).close()
         if not path.exists():
             _create_secret(path)
@@ -244,19 +245,10 @@ def open_data(directory: Path) -> str:
 
 def _create_secret(path: Path) -> None:
     draft = path.with_suffix(".new")
-    draft.write_text(secrets.token_hex(32))
-    _flush(draft)
-    draft.replace(path)
-    _flush(path.parent)
-
-
-def _flush(path: Path) -> None:
-    """Make the content of a file, or the names in a directory, survive a power cut."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    draft.unlink(missing_ok=True)
+    with write_then_rename(draft, lambda: path) as file:
+        file.write(secrets.token_hex(32).encode())
+    sync_directory(path.parent)
 
 
 def _required(given: Mapping[str, str], name: str, meaning: str) -> str:

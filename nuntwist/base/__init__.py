@@ -6,6 +6,7 @@ In reading order:
   *position* is an epoch and a log index; a *stamp* is a timestamp of a hybrid logical clock.
 - ``clock``: the interface for time and timers.
 - ``file_access``: the interfaces for the files of a data directory.
+- ``flushing``: makes files and their names survive a loss of power.
 - ``lifecycle``: the base classes of the parts and timers that start and stop with a node.
 - ``heap``: hides the data from the garbage collector.
 - ``limits``: quotas, and the limits that parts of a node share.

@@ -13,18 +13,20 @@ from __future__ import annotations
 
 import contextlib
 import os
+import secrets
 import shutil
 import stat
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import IO, Any, Final
 
 from nuntwist.base.addresses import has_credentials
+from nuntwist.base.flushing import sync_directory, write_then_rename
 from nuntwist.cli.output import CliError, shown, write
 from nuntwist.cli.text_input import STANDARD, standard_input
 from nuntwist.storage.backups.format import MAGIC
-from nuntwist.storage.data_directory import DiskFiles, flush_to_disk
 
 S3: Final = "s3://"
 _NO_CREDENTIALS: Final = "must not contain credentials: set NUN_S3_KEY_ID and NUN_S3_SECRET_KEY."
@@ -106,21 +108,15 @@ def writing(name: str, force: bool, suffix: Callable[[], str] = lambda: "") -> I
 
 
 def _replace_file(path: str, name: str, force: bool, suffix: Callable[[], str]) -> Iterator[Write]:
+    def free_target() -> str:
+        target = path + suffix()
+        _check_free(target, name, force)
+        return target
+
     _check_free(path, name, force)
-    directory, last = os.path.split(path)
-    descriptor, temporary = tempfile.mkstemp(".part", f"{last}.", directory)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            yield file.write
-            file.flush()
-            flush_to_disk(descriptor)
-        path += suffix()
-        _check_free(path, name, force)
-        os.rename(temporary, path)
-    except BaseException:
-        os.unlink(temporary)
-        raise
-    DiskFiles(directory, create=False).sync_names()
+    with write_then_rename(Path(f"{path}.{secrets.token_hex(4)}.part"), free_target) as file:
+        yield file.write
+    sync_directory(os.path.dirname(path))
 
 
 def _check_free(path: str, name: str, force: bool) -> None:

@@ -20,6 +20,7 @@ from typing import Final, Self
 
 import click
 
+from nuntwist.base.flushing import sync_directory
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.cli.archive_files import S3, exists, remove_prefix, writing
 from nuntwist.cli.archive_options import DISCARD
@@ -37,7 +38,7 @@ from nuntwist.cli.output import CliError, CommandInterrupted, interruptible, pri
 from nuntwist.database.database import CONNECTIONS_KEY, RESTORED, RULES_KEY
 from nuntwist.errors import NodeError
 from nuntwist.storage.backups.credentials import is_credential
-from nuntwist.storage.data_directory import make_directory, sync_directory
+from nuntwist.storage.data_directory import make_directory
 from nuntwist.storage.volumes import require_volume
 
 ARCHIVE: Final = "data.nun"

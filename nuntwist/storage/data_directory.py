@@ -17,6 +17,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import BinaryIO, Final
 
 from nuntwist.base.file_access import Files, Handle, InThread
+from nuntwist.base.flushing import flush_to_disk, sync_directory
 from nuntwist.errors import StartError
 
 GITIGNORE_NAME = ".gitignore"
@@ -56,32 +57,6 @@ _STATX_BTIME: Final = 0x800
 _STATX_SIZE: Final = 256
 _BTIME: Final = struct.Struct("=qI")
 _BTIME_AT: Final = 80
-
-
-def flush_to_disk(descriptor: int, *, with_times: bool = True) -> None:
-    """Flush a file or a directory, so that it survives a loss of power.
-
-    On macOS, ``fsync`` leaves the data in the cache of the drive, and only ``F_FULLFSYNC`` empties
-    that cache. Some file systems there, such as SMB, support nothing better than ``fsync``.
-
-    :param with_times: whether its modification time must survive too, which costs a commit of the
-        file system's journal.
-    :raise OSError: if the flush fails.
-    """
-    full_flush: int | None = getattr(fcntl, "F_FULLFSYNC", None)
-    if full_flush is not None:
-        try:
-            fcntl.fcntl(descriptor, full_flush)
-            return
-        except OSError as error:
-            # Fall back to fsync only if F_FULLFSYNC is not supported. After any other error the
-            # data may be lost, and a second flush would hide that.
-            if error.errno not in (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY):
-                raise
-    if sys.platform != "darwin" and not with_times:
-        os.fdatasync(descriptor)
-    else:
-        os.fsync(descriptor)
 
 
 class DiskHandle(io.FileIO):
@@ -294,15 +269,6 @@ def is_lock_held(path: os.PathLike[str]) -> bool:
     except BlockingIOError:
         return True
     return False
-
-
-def sync_directory(path: str) -> None:
-    """Flush a directory, which makes the names in it durable."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        flush_to_disk(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def make_directory(path: str | os.PathLike[str], mode: int = 0o700) -> None:

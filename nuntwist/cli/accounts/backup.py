@@ -23,11 +23,12 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 import click
 
 from nuntwist.accounts.config import DATA_FILES, SECRET_FILE, SQLITE_FILE, PostgresLocation
+from nuntwist.base.flushing import flush_to_disk, sync_directory
 from nuntwist.cli.accounts import store
 from nuntwist.cli.archive_files import file_errors, reading, scratch_directory, writing
 from nuntwist.cli.output import CliError, printable, remark, say, shown
 from nuntwist.cli.text_input import STANDARD
-from nuntwist.storage.data_directory import flush_to_disk, make_directory, sync_directory
+from nuntwist.storage.data_directory import make_directory
 
 SAME_SECRET: Final = (
     "The accounts keep their secret, so this server can sign in as any user of the server that made"

@@ -24,6 +24,7 @@ import click
 
 from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation, postgres_location
 from nuntwist.base.addresses import is_postgresql
+from nuntwist.base.flushing import flush_to_disk, sync_directory
 from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_postgres_extra
@@ -59,14 +60,7 @@ from nuntwist.programs.serve.restore_request import (
 from nuntwist.server.children import record
 from nuntwist.settings import DATA_FOLDER
 from nuntwist.storage.backups.references import References
-from nuntwist.storage.data_directory import (
-    LOCK_NAME,
-    DiskFiles,
-    flush_to_disk,
-    is_lock_held,
-    make_directory,
-    sync_directory,
-)
+from nuntwist.storage.data_directory import LOCK_NAME, DiskFiles, is_lock_held, make_directory
 
 ACCOUNTS: Final = "accounts.zip"
 MODE: Final = "force-keep-rules"

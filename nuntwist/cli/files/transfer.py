@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -11,6 +10,7 @@ from typing import Any
 
 import click
 
+from nuntwist.base.flushing import write_then_rename
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.keys import json_value
 from nuntwist.cli.output import CliError, progress, say_json, shown, write
@@ -102,17 +102,10 @@ def _output(file: str) -> Iterator[Callable[[bytes], object]]:
             return
         path = path.resolve()
         temporary = path.with_name(f".{secrets.token_hex(8)}.part")
-        try:
-            with temporary.open("xb") as output:
-                if path.exists():
-                    temporary.chmod(path.stat().st_mode & 0o777)
-                yield output.write
-                output.flush()
-                # A power cut then leaves the old or the new file. This call works on Windows too.
-                os.fsync(output.fileno())
-            temporary.replace(path)
-        finally:
-            temporary.unlink(missing_ok=True)
+        with write_then_rename(temporary, lambda: path, 0o666) as output:
+            if path.exists():
+                temporary.chmod(path.stat().st_mode & 0o777)
+            yield output.write
     except OSError as error:
         if error.errno is None:
             raise  # The client's Timeout is an OSError too.

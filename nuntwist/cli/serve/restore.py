@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from nuntwist.accounts.config import PENDING, SQLITE_FILE
+from nuntwist.base.flushing import sync_directory
 from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts.store import served_directory
 from nuntwist.cli.app.backup import ACCOUNTS, MODE, other_bytes, restore_keys
@@ -49,12 +50,7 @@ from nuntwist.programs.serve.restore_request import (
 )
 from nuntwist.programs.serve.restored_accounts import switch_to_pending
 from nuntwist.server.children.record import ChildrenRecord, read_record, write_record
-from nuntwist.storage.data_directory import (
-    DiskFiles,
-    make_directory,
-    replace_durably,
-    sync_directory,
-)
+from nuntwist.storage.data_directory import DiskFiles, make_directory, replace_durably
 
 ATTEMPTS: Final = 2
 """How often a restore runs before the program gives up on an unknown outcome."""

@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from nuntwist.base.flushing import flush_to_disk, sync_directory
 from nuntwist.database.file_records import FILE_ID
 from nuntwist.errors import StorageUnavailable
 from nuntwist.files.stores.base import (
@@ -27,13 +28,7 @@ from nuntwist.files.stores.base import (
     object_name,
     unfinished_name,
 )
-from nuntwist.storage.data_directory import (
-    DiskFiles,
-    flush_to_disk,
-    make_directory,
-    replace_durably,
-    sync_directory,
-)
+from nuntwist.storage.data_directory import DiskFiles, make_directory, replace_durably
 
 MIN_FREE_BYTES: Final = 1 << 30
 """Files leave this much of the disk to the log and the snapshots, or a quarter of a small disk."""

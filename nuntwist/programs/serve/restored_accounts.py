@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from nuntwist.accounts.config import DATA_FILES, PENDING
+from nuntwist.base.flushing import sync_directory
 from nuntwist.errors import StartError
-from nuntwist.storage.data_directory import sync_directory
 
 
 def switch_to_pending(data: Path) -> None:

@@ -8,8 +8,9 @@ import os
 
 import pytest
 
+from nuntwist.base.flushing import flush_to_disk
 from nuntwist.errors import StartError
-from nuntwist.storage.data_directory import flush_to_disk, replace_durably, write_all
+from nuntwist.storage.data_directory import replace_durably, write_all
 from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 

@@ -1,0 +1,36 @@
+"""A file is replaced completely, or not at all."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from nuntwist.base.flushing import write_then_rename
+
+
+def test_the_whole_file_is_flushed_before_it_replaces_the_target(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    draft = tmp_path / "draft"
+    target = tmp_path / "target"
+    target.write_bytes(b"old")
+    flushed = []
+    monkeypatch.setattr(
+        "nuntwist.base.flushing.flush_to_disk", lambda _: flushed.append(draft.read_bytes())
+    )
+    with write_then_rename(draft, lambda: target) as file:
+        file.write(b"new")
+    assert flushed == [target.read_bytes()] == [b"new"]
+    assert target.stat().st_mode & 0o777 == 0o600
+    assert os.listdir(tmp_path) == ["target"]
+
+
+def test_an_interruption_leaves_only_the_old_file(tmp_path: Path) -> None:
+    target = tmp_path / "target"
+    target.write_bytes(b"old")
+    with pytest.raises(KeyboardInterrupt), write_then_rename(tmp_path / "draft", lambda: target):
+        raise KeyboardInterrupt
+    assert target.read_bytes() == b"old"
+    assert os.listdir(tmp_path) == ["target"]
