@@ -776,10 +776,6 @@ export class Database {
       const isDue = status === "offline" ? isCurrent !== false : hasWaited && isCurrent;
       if (isDue && user !== undefined) settle();
     };
-    const timer = setTimeout(() => {
-      hasWaited = true;
-      settleIfAssumed();
-    }, ASSUME_MS);
     const shared = {
       settings,
       users: this.#users,
@@ -814,6 +810,11 @@ export class Database {
       onError: (error, call) => this.#report(error, call),
       onStorageFailure: (reason) => this.#loseStorage(reason),
     });
+    // Start the timer only now, because the constructor throws if a setting is invalid.
+    const timer = setTimeout(() => {
+      hasWaited = true;
+      settleIfAssumed();
+    }, ASSUME_MS);
     session.connection.on("input", (event) => {
       this.#input = event;
     });
