@@ -143,7 +143,7 @@ def test_the_header_of_each_folder_names_all_its_modules() -> None:
 
 def test_the_paths_in_the_table_of_features_exist() -> None:
     text = (ROOT / "docs/architecture.md").read_text()
-    section = text.partition("\n## Features\n")[2].partition("\n## ")[0]
+    section = text.partition("\n| feature | start with |")[2].partition("\n## ")[0]
     paths = re.findall(r"`([^`]+)`", section.partition("|---|")[2])
     assert paths
     assert [path for path in paths if not (ROOT / "nuntwist" / path).exists()] == []
