@@ -315,8 +315,11 @@ def test_jobs_are_those_of_the_applications_database(
 
 def test_help_begins_with_what_a_new_user_needs(run: Run) -> None:
     out = run("help").out
-    parts = ["nun-db init", "Build an application:\n  init ", "Read and write data:", "Options:"]
+    parts = ["nun-db init", "Everyday commands:", "Build and deploy an application:", "Options:"]
     assert sorted(parts, key=out.index) == parts
+    rows = out.partition("Everyday commands:\n")[2].partition("\n\n")[0].splitlines()
+    names = [row.split()[0] for row in rows]
+    assert names == ["init", "dev", "types", "get", "set", "rm", "ls", "watch", "call", "rules"]
 
 
 def test_help_lists_all_options_and_subcommands(run: Run) -> None:
