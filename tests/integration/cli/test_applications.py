@@ -316,14 +316,15 @@ def test_the_template_with_accounts_passes_its_tests_and_has_the_code_of_the_gui
     tmp_path: Path,
 ) -> None:
     assert nun_db("init", str(tmp_path), "--accounts").returncode == 0
-    guide = ROOT / "docs/guide/accounts.md"
-    functions = block(guide, "python", "Invitations by e-mail address")
-    test = block(guide, "python", "Test")
+    guide = ROOT / "docs/guide/sharing.md"
+    functions = block(guide, "python", "Write the functions")
+    test = block(guide, "python", "Test it")
     assert functions in (tmp_path / "functions.py").read_text()
     assert test in (tmp_path / "test_app.py").read_text()
-    for table in block(guide, "toml", "Invitations by e-mail address").split("\n\n"):
+    for table in block(guide, "toml", "Write the rules").split("\n\n"):
         assert table in (tmp_path / "rules.toml").read_text()
-    for script in blocks(guide, "js"):
+    pages = guide, ROOT / "docs/guide/accounts.md", ROOT / "docs/reference/accounts.md"
+    for script in [script for page in pages for script in blocks(page, "js")]:
         # The template has no profiles, but calls another function in the same way.
         expected = script.replace("ensure_profile", "accept_invitations")
         assert expected in (tmp_path / "public/app.js").read_text()
