@@ -29,7 +29,7 @@ from nuntwist.errors import NodeError
 from nuntwist.storage.data_directory import DiskFiles, MemoryFiles
 
 _PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.restore_check")
-_RECIPE: Final = '"Restore a lost volume" in docs/operations/backups.md'
+_RECIPE: Final = '"Restore a lost volume" in docs/operations/lost-volume.md'
 _CHECKER_ID: Final = 1
 """The node id that a plugin sees. It may store the id, so a repeated check needs the same one."""
 

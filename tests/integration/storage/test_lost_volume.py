@@ -1,4 +1,4 @@
-"""The recipe for a lost volume in docs/operations/backups.md, with snapshots in S3."""
+"""The recipe for a lost volume in docs/operations/lost-volume.md, with snapshots in S3."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
 from tests.support.replaced_data import instructions
 from tests.support.servers.s3 import BUCKET, Seaweed, objects_under, snapshot_settings
 
-GUIDE = ROOT / "docs/operations/backups.md"
+GUIDE = ROOT / "docs/operations/lost-volume.md"
 CHECK = block(GUIDE, "sh", "Check whether S3 has newer snapshots")
 RESTORE_ACCOUNTS, AFTER_START = blocks(GUIDE, "sh", "Start from newer snapshots")
 RESTORE = block(GUIDE, "sh", "Restore the backup")
