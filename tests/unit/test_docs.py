@@ -350,8 +350,8 @@ def test_the_readme_leads_to_every_document() -> None:
     assert documents <= linked
 
 
-def test_the_guide_to_embedding_lists_each_keyword_that_differs_from_its_variable() -> None:
-    text = (ROOT / "docs/guide/embed.md").read_text()
+def test_the_reference_of_embedding_lists_each_keyword_that_differs_from_its_variable() -> None:
+    text = (ROOT / "docs/reference/embedding.md").read_text()
     for setting in SETTINGS:
         if setting.field != setting.variable.removeprefix("NUN_").lower():
             assert f"| `{setting.variable}` | `{setting.field}` |" in text
@@ -377,7 +377,8 @@ def test_python_in_the_documents_runs(tmp_path: Path, monkeypatch: pytest.Monkey
     names = "python", "sites", "nextjs", "feature-flags", "web-frameworks"
     guides = [ROOT / f"docs/guide/{name}.md" for name in names]
     elsewhere = ROOT / "README.md", *guides
-    with_tac_files = ROOT / "docs/guide/twistd.md", ROOT / "docs/guide/plugins.md"
+    tac_names = "guide/twistd", "guide/plugins", "reference/embedding"
+    with_tac_files = [ROOT / f"docs/{name}.md" for name in tac_names]
     standalone = [page for page in PAGES if page not in (*elsewhere, *with_tac_files)]
     found = [block for page in standalone for block in blocks(page, "python")]
     assert found

@@ -22,7 +22,7 @@ from tests.support.browsers.guides import expect_printed
 from tests.support.browsers.stored import wait_until_stored
 from tests.support.documents import block, blocks
 from tests.support.inputs.board import BOARD, BOARD_RULES, ROOT, TUTORIAL
-from tests.support.inputs.recipes import RECIPES, RULES_GUIDE
+from tests.support.inputs.recipes import RECIPES, RULE_RECIPES
 from tests.support.memory_nodes.signed_tokens import SECRET, signed
 from tests.support.processes.harness import Process, clean_environment, wait_until
 from tests.support.processes.ports import free_ports
@@ -179,8 +179,8 @@ def test_the_guide_to_rules_moves_a_cart_and_deletes_an_account(
     create_with_rules(node, "app", RECIPES)
     node.admin("use-db app app-token", f"set-signing-keys keep {SECRET}")
     functions = [
-        block(RULES_GUIDE, "js", "Keep a guest's data after sign-in"),
-        block(RULES_GUIDE, "js", "Delete a user's data"),
+        block(RULE_RECIPES, "js", "Keep a guest's data after sign-in"),
+        block(RULE_RECIPES, "js", "Delete a user's data"),
     ]
     script = """async (token) => {
         const { connect } = await import("/nuntwist.js");

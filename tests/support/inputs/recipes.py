@@ -1,12 +1,13 @@
-"""All recipes from the rules guide, combined into one rules file."""
+"""The rules of the guide and of all recipes, combined into one rules file."""
 
 from __future__ import annotations
 
 from tests.support.documents import ROOT, blocks
 
-RULES_GUIDE = ROOT / "docs/guide/rules.md"
+RULE_RECIPES = ROOT / "docs/reference/rule-recipes.md"
+_BLOCKS = [*blocks(ROOT / "docs/guide/rules.md", "toml"), *blocks(RULE_RECIPES, "toml")]
 # TOML forbids defining a table twice, so the [auth] sections of all blocks are merged into one.
-_PARTS = [block.partition("[keys.") for block in blocks(RULES_GUIDE, "toml")]
+_PARTS = [block.partition("[keys.") for block in _BLOCKS]
 RECIPES = (
     "[auth]\n"
     + "".join(auth.removeprefix("[auth]") for auth, _, _ in _PARTS)

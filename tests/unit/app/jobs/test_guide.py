@@ -1,4 +1,4 @@
-"""The functions of docs/guide/functions.md, run on an in-memory node."""
+"""The functions of docs/guide/functions.md and jobs.md, run on an in-memory node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.memory_nodes.rules import site_with_functions
 
 def node_with(function: str) -> MemoryNode:
     """Start a node with the example that defines ``function``."""
-    examples = blocks(ROOT / "docs/guide/functions.md", "python")
+    examples = blocks(ROOT / "docs/guide/jobs.md", "python")
     (source,) = [example for example in examples if f"def {function}(" in example]
     names: dict[str, Any] = {}
     exec(compile(source, "functions.py", "exec", dont_inherit=True), names)
