@@ -116,7 +116,7 @@ NOT_CAUGHT_UP: Final = Error(
     b"unavailable: this node has not caught up with its replica set",
     retry=True,
 )
-MAJORITY_RUNBOOK: Final = '"Permanent loss of a majority" in docs/operations/replication.md'
+MAJORITY_RUNBOOK: Final = '"Permanent loss of a majority" in docs/operations/replica-runbooks.md'
 NO_MAJORITY: Final = Error(
     ErrorKind.UNAVAILABLE,
     b"unavailable: a majority of the replica set is missing: start those nodes, or see "

@@ -168,7 +168,7 @@ class SlowSteps(Service):
                 _logger.warn(
                     "a slow step blocked the node for {seconds:.2f} s (CPU time {processor:.2f} s,"
                     " garbage collection {collecting:.2f} s): {request}, in {stack};"
-                    " see docs/operations/monitoring.md#slow-steps",
+                    " see docs/reference/monitoring.md#slow-steps",
                     seconds=running,
                     processor=cpu_seconds,
                     collecting=interval.collecting,

@@ -32,7 +32,7 @@ from tests.support.servers.s3 import BUCKET
 CHECK_THE_DATA = block(ROOT / "docs/operations/runbooks.md", "sh", "Check the data")
 COPIES = ROOT / "docs/reference/copies.md"
 _DECLARE_COPY, DECLARE_MOVED = blocks(COPIES, "sh", "If a node reports that it was copied or moved")
-STOP_AND_CHECK = block(ROOT / "docs/operations/s3.md", "sh", "Move or copy a node")
+STOP_AND_CHECK = block(ROOT / "docs/reference/s3.md", "sh", "Move or copy a node")
 
 
 def restart(node: Process, **settings: str) -> None:

@@ -75,5 +75,5 @@ def _how_to_unite(other: str, holds_data: bool, other_holds_data: bool) -> str:
     return (
         "Both have databases, and each may have writes that the other lacks, so discard neither"
         ' yet. Run nun-db backup on both, and see "Two replica sets" in'
-        " docs/operations/replication.md"
+        " docs/operations/replica-runbooks.md"
     )
