@@ -63,21 +63,21 @@ def test_the_steps_with_one_node_work(browser: Any, tmp_path: Path) -> None:
         with logs(page, "score 2"):
             run(tmp_path, change)
 
+    run(tmp_path, init)
+    with running(tmp_path, f"{ACTIVATE}exec {dev}", URL):
+        first_page, other_page = browser.new_page(), browser.new_page()
+        first_page.goto(URL)
+        other_page.goto(URL)
+        other_page.get_by_role("textbox").fill("Hello")
+        other_page.keyboard.press("Enter")
+        expect(first_page.locator("li")).to_have_text(["Hello"])
+
     (tmp_path / "scores.py").write_text(plugin)
     (tmp_path / "demo.tac").write_text(tac)
     with running(tmp_path, f"exec env {start_tac}", "is ready"):
         assert "A score is a whole number" in run(tmp_path, change_badly, status=1)
         with logs(page, "score 1"):
             run(tmp_path, "nun-db set -d demo score 1")
-
-    run(tmp_path, init)
-    with running(tmp_path, f"{ACTIVATE}exec {dev}", URL):
-        page.goto(URL)
-        other_page = browser.new_page()
-        other_page.goto(URL)
-        other_page.get_by_role("textbox").fill("Hello")
-        other_page.keyboard.press("Enter")
-        expect(page.locator("li")).to_have_text(["Hello"])
 
 
 def test_the_watcher_goes_on_when_the_primary_is_killed(tmp_path: Path) -> None:
