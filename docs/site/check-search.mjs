@@ -9,7 +9,7 @@ const FIRST_RESULTS = {
   "JavaScript client": "docs/guide/javascript",
   index: "docs/guide/queries",
   "feature flags": "docs/guide/feature-flags",
-  cron: "docs/guide/functions",
+  cron: "docs/guide/jobs",
   webhook: "docs/guide/webhooks",
   "environment variables": "docs/guide/environment",
   migration: "docs/guide/migrations",
