@@ -76,3 +76,11 @@ def test_only_a_change_of_the_user_replaces_the_cookie_that_scripts_read() -> No
     assert browser.cookies[settings.CHANGE_COOKIE_NAME].value == signed_in
     browser.post("/accounts/logout/")
     assert browser.cookies[settings.CHANGE_COOKIE_NAME].value not in ("", signed_in)
+
+
+def test_the_sign_out_form_says_what_other_tabs_lose() -> None:
+    browser = Browser("10.0.0.1")
+    browser.sign_in("ann@a.test")
+    form = browser.get("/accounts/logout/?next=/rooms").text
+    assert "not saved yet are lost, also in other tabs" in form
+    assert 'name="next" value="/rooms"' in form
