@@ -30,7 +30,7 @@ from nuntwist.app.queries.calls import Queries
 from nuntwist.app.routes.http import MisdirectedWrites, RouteHandler
 from nuntwist.app.routes.runner import Routes
 from nuntwist.app.static.public_dir import PublicFiles
-from nuntwist.app.transactions.calls import Functions
+from nuntwist.app.transactions.calls import TransactionRunner
 from nuntwist.app.uploads.http import UploadHandler
 from nuntwist.app.uploads.operations import FileOperations
 from nuntwist.app.uploads.quotas import UploadQuotas
@@ -62,7 +62,7 @@ class ApplicationLayer:
         executors = {
             name: processes.get(name) or Threads(node, call_from_thread) for name in node.apps
         }
-        self.functions = Functions(node)
+        self.functions = TransactionRunner(node)
         queries = Queries(node, self.functions)
         self.jobs = Jobs(node, executors)
         self.routes = Routes(node, executors)

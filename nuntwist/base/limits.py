@@ -206,7 +206,7 @@ class Limits:
     A limit on writes needs a check in the writer and in both fast paths, which bypass the writer.
     :mod:`nuntwist.operations.writes` has the steps.
 
-    :ivar line: bytes of one command, WebSocket message or HTTP command.
+    :ivar max_message_bytes: bytes of one command, WebSocket message or HTTP command.
     :ivar key: bytes of a key that is set or watched.
     :ivar quota: the maximum size of each database.
     :ivar memory: the maximum estimated memory of all databases, in bytes; 0 for unlimited.
@@ -262,7 +262,7 @@ class Limits:
     :ivar overload_advice: what the warnings about overload tell the operator to do.
     """
 
-    line: int = 1 << 20
+    max_message_bytes: int = 1 << 20
     key: int = 4096
     quota: Quota = UNLIMITED
     memory: int = 0

@@ -12,7 +12,7 @@ from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.settings import Status
 from nuntwist.client.state import Subscription
 from nuntwist.client.values import Body
-from nuntwist.client.waiting import GiveUp, Start
+from nuntwist.client.waiting import AbortCall, Start
 
 
 class Backend(Protocol):
@@ -53,10 +53,10 @@ class Backend(Protocol):
     def new_key(self, prefix: str) -> str:
         """Generate a key that sorts by the node's time."""
 
-    def submit(self, request: PendingRequest) -> GiveUp:
+    def submit(self, request: PendingRequest) -> AbortCall:
         """Run a request after all earlier ones, and pass its outcome to its ``reply``."""
 
-    def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
+    def transfer(self, request: ChunkRequest, reply: Reply) -> AbortCall:
         """Try once to move a chunk of a file; pass a ``ChunkResponse`` or an error to ``reply``."""
 
     def subscribe(self, subscription: Subscription) -> None:
@@ -103,7 +103,7 @@ class Caller:
     def _timeout(self, options: Timed) -> float | None:
         return options.get("timeout", self._backend.timeout)
 
-    def _submit(self, request: PendingRequest) -> GiveUp:
+    def _submit(self, request: PendingRequest) -> AbortCall:
         return self._backend.submit(request)
 
     def _call(
@@ -114,7 +114,7 @@ class Caller:
         kind: RequestKind = RequestKind.WRITE,
         is_backlog: bool = False,
     ) -> Awaitable[Body]:
-        def start(reply: Reply) -> GiveUp:
+        def start(reply: Reply) -> AbortCall:
             request = PendingRequest(method, params, kind, reply, is_backlog=is_backlog)
             return self._submit(request)
 

@@ -9,12 +9,13 @@ from nuntwist.client.errors import NuntwistError
 from nuntwist.client.health import CancellableCall
 from nuntwist.client.requests import Reply
 
-GiveUp: TypeAlias = Callable[[], NuntwistError]
+AbortCall: TypeAlias = Callable[[], NuntwistError]
 """A function that abandons a pending operation, and returns the timeout error to raise. The error
 says whether a write may have been applied."""
-Start: TypeAlias = Callable[[Reply], GiveUp]
-"""A function that starts an operation in the connection's thread, and returns a ``GiveUp`` for it.
-The operation passes its outcome to the ``Reply`` callback, possibly before the function returns."""
+Start: TypeAlias = Callable[[Reply], AbortCall]
+"""A function that starts an operation in the connection's thread, and returns an ``AbortCall`` for
+it. The operation passes its outcome to the ``Reply`` callback, possibly before the function
+returns."""
 
 
 def wait_for(
@@ -42,13 +43,13 @@ def wait_for(
     def expire() -> None:
         nonlocal is_over
         is_over = True
-        finish(give_up())
+        finish(abort())
 
     def cancel() -> None:
         if end():
-            give_up()
+            abort()
 
-    give_up = start(lambda outcome: end() and finish(outcome))
+    abort = start(lambda outcome: end() and finish(outcome))
     if timeout is not None and not is_over:
         timer = call_later(max(0.0, timeout), expire)
     return cancel

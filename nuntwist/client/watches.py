@@ -17,7 +17,7 @@ from nuntwist.client.errors import Closed, Invalid, NuntwistError, Timeout, erro
 from nuntwist.client.requests import Reply
 from nuntwist.client.state import Delta, Listener, Subscription
 from nuntwist.client.values import Body, Move, decode
-from nuntwist.client.waiting import GiveUp
+from nuntwist.client.waiting import AbortCall
 
 if TYPE_CHECKING:
     # Python 3.11's TypeVar has no ``default``. Type checkers always have typing_extensions.
@@ -274,7 +274,7 @@ class Stream(Generic[Item]):
             subscription.wake = lambda: None
             return Timeout(f"timed out waiting for {subscription.pattern}")
 
-        def start(reply: Reply) -> GiveUp:
+        def start(reply: Reply) -> AbortCall:
             def wake() -> None:
                 outcome = subscription.error or look()
                 if outcome is not None:

@@ -70,7 +70,7 @@ class ArbitersOfSet:
             self._reported[node] = ()
 
     def _received(self, sender: int, message: Arbiters) -> None:
-        if message.epoch_number == self._peers.number:
+        if message.epoch_number == self._peers.epoch_number:
             self._reported[sender] = message.databases
 
     def changed(self) -> None:
@@ -82,7 +82,7 @@ class ArbitersOfSet:
         peers = self._peers
         # A node that is out of sync cannot deliver conflicts to its arbiters, so it reports none.
         databases = sorted(self._arbitration.databases) if peers.is_in_sync else ()
-        message = Arbiters(peers.number, tuple(databases))
+        message = Arbiters(peers.epoch_number, tuple(databases))
         if peers.primary is not None and message != self._sent:
             self._sent = message
             peers.send(peers.primary, message)

@@ -35,7 +35,7 @@ UNSETTLED = (
 )
 
 
-class Ties(Struct, frozen=True):
+class ExternalBindings(Struct, frozen=True):
     """What connects data directories to the world. 0 and the empty text stand for none.
 
     :ivar set_ids: the ids of their replica sets.
@@ -114,7 +114,7 @@ class HardState(Struct, frozen=True):
     reader: bool = False
     copied_until: int = 0
     unsettled: bool = False
-    original: Ties = Ties()
+    original: ExternalBindings = ExternalBindings()
     prefix: str = ""
     restored_from: RestoredData | None = None
     refused: frozenset[int] = frozenset()
@@ -210,7 +210,9 @@ class NodeIdentity:
         if changed != self.hard_state:
             self._change(self.epoch, changed)
 
-    def become_copy(self, node_id: int, original: Ties, last_index: int, jobs_until: int) -> None:
+    def become_copy(
+        self, node_id: int, original: ExternalBindings, last_index: int, jobs_until: int
+    ) -> None:
         """Give the node a new id, and forget its replica set, in one durable write.
 
         :param last_index: the last log index of the copied data.

@@ -21,7 +21,7 @@ from nuntwist.interfaces import IOplog
 
 
 @dataclass(eq=False)
-class SetLog:
+class ReplicaSetLog:
     """Implements :class:`nuntwist.commit.replica_set.ReplicatedLog`."""
 
     oplog: IOplog
@@ -64,7 +64,7 @@ class SetLog:
         others = {peers.address_of(node): known for node, known in peers.rule_settings.items()}
         return {**others, peers.options.address: peers.options.rule_settings}
 
-    def covered(self, index: int, keep: int | None = None) -> Deferred[int]:
+    def trim(self, index: int, keep: int | None = None) -> Deferred[int]:
         needed = index, self.sync_sender.keep_after(), self.installer.release(index)
         freed: Deferred[int] = self.oplog.forget(min(n for n in needed if n is not None), keep)
         return freed

@@ -93,7 +93,7 @@ class ReadIndex:
         if peers.has_won_election:
             self._ask(lambda index: self._on_response(question, index), is_confirmed)
         elif primary is not None and primary in peers.connections:
-            peers.send(primary, ReadIndexRequest(peers.number, question, is_confirmed))
+            peers.send(primary, ReadIndexRequest(peers.epoch_number, question, is_confirmed))
         else:
             self._on_response(question, None)
         return done
@@ -111,7 +111,7 @@ class ReadIndex:
         def respond(index: int | None) -> None:
             self._peers.send(sender, ReadIndexReply(number, message.question, index or 0))
 
-        if number == self._peers.number:
+        if number == self._peers.epoch_number:
             self._ask(respond, message.is_confirmed)
         else:
             respond(None)

@@ -14,13 +14,13 @@ from nuntwist.cluster.full_sync.install import Installer
 from nuntwist.cluster.full_sync.messages import SyncAck, SyncRequest
 from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.full_sync.sender import SyncSender
-from nuntwist.cluster.log import SetLog
+from nuntwist.cluster.log import ReplicaSetLog
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.read_index import ReadIndex
 from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.staleness import StalenessTracker
-from nuntwist.commit.replica_set import Obstacle
+from nuntwist.commit.replica_set import UnavailableReason
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.pipeline import Pipeline
 
@@ -54,10 +54,10 @@ class Consensus(Protocol):
     def state_installed(self) -> None:
         """Resume following the log, because the state of this node was replaced."""
 
-    def trouble(self) -> str | None:
+    def log_error(self) -> str | None:
         """Why this node's log rejects new entries; None if it accepts them."""
 
-    def log_obstacle(self) -> Obstacle | None:
+    def why_engine_unavailable(self) -> UnavailableReason | None:
         """Why the external log store (NATS or PostgreSQL) rejects this node's writes; None if it
         accepts them, or if no such store is used."""
 
@@ -112,20 +112,20 @@ class Services:
             peers.clock,
         )
         self.staleness = StalenessTracker(peers, replica)
-        self.forwarding = ForwardingService(peers, pipeline, catalogue, consensus.trouble)
+        self.forwarding = ForwardingService(peers, pipeline, catalogue, consensus.log_error)
         self.readiness = Readiness(
             peers,
             journal,
             replica.node_state,
             self._stalls,
             self.forwarding,
-            consensus.log_obstacle,
+            consensus.why_engine_unavailable,
         )
         self._arbiters = ArbitersOfSet(peers, parts.arbitration)
         self._read_index = ReadIndex(
             peers, journal.oplog, consensus.confirm, answered or self._answered_index
         )
-        log = SetLog(
+        log = ReplicaSetLog(
             oplog=journal.oplog,
             peers=peers,
             forwarder=self.forwarding.forwarder,

@@ -20,10 +20,10 @@ from nuntwist.net.interfaces import IConnection
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.sessions.eviction import (
     VISITOR,
-    Holder,
+    MemoryOwner,
     ReadProgress,
-    holder_of,
     is_far_above_share,
+    owner_of,
     victims,
 )
 
@@ -74,7 +74,7 @@ class BufferMemory:
         """Return the bytes that are counted for each client address."""
         usage = Counter[str]()
         for connection, size in self._sizes.items():
-            usage[holder_of_connection(connection).address] += size
+            usage[owner_of_connection(connection).address] += size
         return usage
 
     def set_size(self, connection: IConnection, size: int) -> None:
@@ -83,13 +83,13 @@ class BufferMemory:
         if size > COUNTED_BYTES:
             self._sizes[connection] = size
             self.total += size
-            self.take_back()
+            self.enforce_limit()
 
-    def take_back(self) -> None:
+    def enforce_limit(self) -> None:
         """Close connections until the buffers are within their limit."""
         if self.room < 0:
             sizes = self._sizes.copy()
-            for connection in victims(sizes, self.total, self.limit, holder_of_connection):
+            for connection in victims(sizes, self.total, self.limit, owner_of_connection):
                 self.close(connection)
 
     def close(self, connection: IConnection) -> None:
@@ -144,17 +144,17 @@ class InputMemory(BufferMemory):
     def set_size(self, connection: IConnection, size: int) -> None:
         self._small_total -= self._small.pop(connection, 0)
         is_small = COUNTED_BYTES < size <= SMALL_BYTES and connection not in self._large
-        if is_small and holder_of_connection(connection).rank == VISITOR:
+        if is_small and owner_of_connection(connection).rank == VISITOR:
             self._small[connection] = size
             self._small_total += size
         super().set_size(connection, size)
 
-    def take_back(self) -> None:
+    def enforce_limit(self) -> None:
         if self.room < 0 <= self.room_for_large:
             sizes = self._small.copy()
-            for connection in victims(sizes, self.total, self.limit, holder_of_connection):
+            for connection in victims(sizes, self.total, self.limit, owner_of_connection):
                 self.close(connection)
-        super().take_back()
+        super().enforce_limit()
 
 
 class OutputMemory(BufferMemory):
@@ -201,13 +201,13 @@ class OutputMemory(BufferMemory):
         self._make_room(size)
         if size <= self.room or not self._sizes:
             return True
-        rank, address, _ = holder_of_connection(connection)
+        rank, address, _ = owner_of_connection(connection)
         usage = self.usage_by_address()
         return rank > VISITOR or is_far_above_share(max(usage.values()), usage[address] + size)
 
-    def take_back(self) -> None:
+    def enforce_limit(self) -> None:
         self._make_room(0)
-        super().take_back()
+        super().enforce_limit()
 
     def _drop_caches(self, needed: int) -> None:
         # Caches never borrow from the pool, where they would displace output that is needed.
@@ -234,8 +234,8 @@ def peer_of(connection: IConnection) -> str:
     return getattr(connection, "client_address", "") or peer_name(connection.transport)
 
 
-def holder_of_connection(connection: IConnection) -> Holder:
+def owner_of_connection(connection: IConnection) -> MemoryOwner:
     """Return the client to which a connection's buffers are attributed. A connection without a
     session, such as an incomplete HTTP request, counts as a visitor at its address."""
     session = getattr(connection, "session", None)
-    return holder_of(session) if session else Holder(VISITOR, address_of(peer_of(connection)))
+    return owner_of(session) if session else MemoryOwner(VISITOR, address_of(peer_of(connection)))

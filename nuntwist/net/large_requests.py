@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from nuntwist.base.clock import IClock
-from nuntwist.net.buffer_memory import SMALL_BYTES, InputMemory, holder_of_connection, peer_of
+from nuntwist.net.buffer_memory import SMALL_BYTES, InputMemory, owner_of_connection, peer_of
 from nuntwist.net.interfaces import IConnection, IRequestReader
 from nuntwist.net.timeouts import ConnectionTimeout, has_unread_input
 from nuntwist.sessions.eviction import PROGRESS_BYTES, STALL_SECONDS, VISITOR, is_far_above_share
@@ -134,7 +134,7 @@ class LargeRequests:
         request = self._reading.get(connection) or self._waiting.get(connection)
         is_new = request is None
         if request is None:
-            rank, address, _ = holder_of_connection(connection)
+            rank, address, _ = owner_of_connection(connection)
             request = _LargeRequest(
                 connection=connection,
                 address=address,
@@ -379,7 +379,7 @@ class LargeRequests:
         for connection in self._memory.connections():
             if self._fits(waiting):
                 return
-            rank, address, _ = holder_of_connection(connection)
+            rank, address, _ = owner_of_connection(connection)
             if rank != VISITOR or connection in self._waiting:
                 continue
             if is_far_above_share(usage[address], needed):

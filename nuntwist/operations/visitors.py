@@ -22,7 +22,7 @@ from nuntwist.access.tokens.openid import is_guest, roles_of
 from nuntwist.access.tokens.verifier import issue_time, without_unverified
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, Error, ErrorKind
-from nuntwist.pipeline.revocation import Access
+from nuntwist.pipeline.revocation import AccessRevoker
 from nuntwist.protocol.calls.requests import Visitor
 from nuntwist.sessions.session import Session
 
@@ -68,7 +68,7 @@ class Visitors:
     :param random: returns the given number of cryptographically secure random bytes.
     """
 
-    access: Access
+    revoker: AccessRevoker
     buckets: TokenBuckets
     random: Callable[[int], bytes]
 
@@ -87,7 +87,7 @@ class Visitors:
         if rules is None:
             raise CommandError(NEEDS_TOKEN)
         if rules.anonymous is None or not (token or may_be_new):
-            self.access.select(session, database, Principal(rules=rules.digest))
+            self.revoker.select(session, database, Principal(rules=rules.digest))
             return None
         secret = user_ids.anonymous_secret(token) or self.random(16).hex().encode()
         expected = user_ids.anonymous_token(secret, user_ids.proof_key(database))
@@ -101,7 +101,7 @@ class Visitors:
                     rule_error(None, "login", reason, kind, limit, retry_after_ms=lack[1])
                 )
         user = user_ids.anonymous_user(secret)
-        self.access.select(session, database, Principal(user, rules=rules.digest))
+        self.revoker.select(session, database, Principal(user, rules=rules.digest))
         return expected.decode()
 
     def admit_signed_in(
@@ -137,7 +137,7 @@ class Visitors:
             claims=listed_claims(rules, claims),
             is_guest=is_guest(user, claims, rules.providers),
         )
-        self.access.select(session, database, principal, issue_time(claims))
+        self.revoker.select(session, database, principal, issue_time(claims))
 
     def impersonate(self, session: Session, database: StoredDatabase, visitor: Visitor) -> None:
         """Log in as any visitor. The caller must have checked the admin's credentials.
@@ -152,4 +152,4 @@ class Visitors:
         user = visitor.user.encode() if visitor.user else None
         roles = [role.encode() for role in visitor.roles]
         principal = assumed_principal(rules, user, roles, visitor.claims)
-        self.access.select(session, database, structs.replace(principal, is_forced=visitor.force))
+        self.revoker.select(session, database, structs.replace(principal, is_forced=visitor.force))

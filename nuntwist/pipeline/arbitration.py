@@ -21,10 +21,10 @@ from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.commit.journal import Journal
 from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED, StoredDatabase
 from nuntwist.pipeline.batches import Batches
-from nuntwist.pipeline.state_machine import Feed
+from nuntwist.pipeline.state_machine import EntryListeners
 from nuntwist.protocol.calls.results import ConflictOpened
 from nuntwist.scheduling.scheduler import Scheduler
-from nuntwist.sessions.lifecycle import Connections
+from nuntwist.sessions.lifecycle import SessionManager
 from nuntwist.sessions.session import Session
 
 OUTPUT_DIVISOR: Final = 4
@@ -53,8 +53,8 @@ class Arbitration:
 
     def __init__(
         self,
-        feed: Feed,
-        connections: Connections,
+        entry_listeners: EntryListeners,
+        session_manager: SessionManager,
         journal: Journal,
         scheduler: Scheduler,
         batches: Batches,
@@ -68,8 +68,8 @@ class Arbitration:
         self._outboxes: dict[Session, _Outbox] = {}
         self._ready: OrderedDict[Session, None] = OrderedDict()
         self._is_sending = False
-        feed.of_keys.append((CONFLICT_PREFIX, self._conflict_changed))
-        connections.left_listeners.append(self.drop)
+        entry_listeners.of_keys.append((CONFLICT_PREFIX, self._conflict_changed))
+        session_manager.left_listeners.append(self.drop)
 
     @property
     def count(self) -> int:

@@ -33,7 +33,7 @@ from nuntwist.protocol.calls.call import Call
 from nuntwist.scheduling.scheduler import NO_TURN, Scheduler
 from nuntwist.sessions.delivery import Delivery
 from nuntwist.sessions.input import Reason, Requests
-from nuntwist.sessions.lifecycle import Connections
+from nuntwist.sessions.lifecycle import SessionManager
 from nuntwist.sessions.session import Session
 from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
@@ -102,7 +102,7 @@ class Pipeline:
             counters,
             registry.operations,
         )
-        self.connections = Connections(
+        self.session_manager = SessionManager(
             counters=counters,
             subscriptions=watches,
             delivery=delivery,
@@ -114,13 +114,13 @@ class Pipeline:
             clock=clock,
         )
         self.state = StateMachine(
-            catalogue, journal, node_state, scheduler, batches, changes, self.connections
+            catalogue, journal, node_state, scheduler, batches, changes, self.session_manager
         )
         self.idempotency = IdempotencyTable(
             self.state, catalogue, journal, counters, clock, limits.rate_buckets
         )
         self.dispatcher = Dispatcher(
-            registry, journal, node_state, self.idempotency, counters, limits.line
+            registry, journal, node_state, self.idempotency, counters, limits.max_message_bytes
         )
         long_responses = LongResponses(scheduler, delivery, journal, node_state)
         self._blocking = BlockingCalls(self.dispatcher, batches, long_responses, journal, scheduler)
@@ -193,7 +193,7 @@ class Pipeline:
         while session.input.may_run and not session.status.closed:
             if not session.input.backlog:
                 if session.status.ending:
-                    self.connections.end_if_drained(session)
+                    self.session_manager.end_if_drained(session)
                 else:
                     session.input.resume_reading()
                 return

@@ -104,7 +104,7 @@ def overload_advice(config: NodeConfig) -> str:
 def node_limits(config: NodeConfig, budget: MemoryBudget) -> Limits:
     """The size limits and quotas that apply to commands, watches and databases."""
     return Limits(
-        line=config.max_line,
+        max_message_bytes=config.max_line,
         # Let the unsent output hold a few values of the maximum size, so that a client that watches
         # such values is not disconnected as soon as it falls behind.
         output_limit=max(OUTPUT_LIMIT, 4 * config.max_line),

@@ -51,7 +51,7 @@ def is_far_above_share(held: int, held_by_other: int) -> bool:
     return held > 2 * held_by_other
 
 
-class Holder(NamedTuple):
+class MemoryOwner(NamedTuple):
     """The owner of a connection's memory; ``rank`` is VISITOR, TOKEN or ADMIN."""
 
     rank: int
@@ -59,18 +59,18 @@ class Holder(NamedTuple):
     user: Hashable = None
 
 
-def holder_of(session: Session) -> Holder:
+def owner_of(session: Session) -> MemoryOwner:
     """Return the owner to whom the memory of a session is attributed."""
     principal = session.identity.principal
     has_token = session.identity.database is not None and not principal.is_visitor
     rank = ADMIN if principal.admin else TOKEN if has_token else VISITOR
-    return Holder(rank, session.identity.address, principal.user)
+    return MemoryOwner(rank, session.identity.address, principal.user)
 
 
-def user_of(session: Session) -> Holder:
-    """Like :func:`holder_of`, but a session without a user counts as a user of its own."""
-    rank, address, user = holder_of(session)
-    return Holder(rank, address, user or id(session))
+def user_of(session: Session) -> MemoryOwner:
+    """Like :func:`owner_of`, but a session without a user counts as a user of its own."""
+    rank, address, user = owner_of(session)
+    return MemoryOwner(rank, address, user or id(session))
 
 
 def displaced_by(
@@ -84,41 +84,41 @@ def displaced_by(
     :param sizes: the bytes that each session holds, including what the requester asks for.
     """
     own = user_of(requester)
-    holders = {session: user_of(session) for session in sizes}
+    owners = {session: user_of(session) for session in sizes}
     by_address = Counter[str]()
-    by_user = Counter[Holder]()
-    for session, holder in holders.items():
-        if holder.rank == own.rank:
-            by_address[holder.address] += sizes[session]
-            by_user[holder] += sizes[session]
+    by_user = Counter[MemoryOwner]()
+    for session, owner in owners.items():
+        if owner.rank == own.rank:
+            by_address[owner.address] += sizes[session]
+            by_user[owner] += sizes[session]
     ordinary = min(limit >> 6, ORDINARY_BYTES)
 
-    def gives_way(holder: Holder) -> bool:
-        if holder.rank != own.rank:
-            return holder.rank < own.rank
-        if holder.address != own.address:
-            held = by_address[holder.address]
+    def gives_way(owner: MemoryOwner) -> bool:
+        if owner.rank != own.rank:
+            return owner.rank < own.rank
+        if owner.address != own.address:
+            held = by_address[owner.address]
             return held > ordinary and is_far_above_share(held, by_address[own.address])
-        return by_user[holder] > ordinary and is_far_above_share(by_user[holder], by_user[own])
+        return by_user[owner] > ordinary and is_far_above_share(by_user[owner], by_user[own])
 
-    candidates = {session: size for session, size in sizes.items() if gives_way(holders[session])}
+    candidates = {session: size for session, size in sizes.items() if gives_way(owners[session])}
     chosen = []
-    for session in victims(candidates, sum(candidates.values()), 0, holders.__getitem__):
-        holder = holders[session]
-        if not gives_way(holder):
+    for session in victims(candidates, sum(candidates.values()), 0, owners.__getitem__):
+        owner = owners[session]
+        if not gives_way(owner):
             continue
         chosen.append(session)
         needed -= sizes[session]
         if needed <= 0:
             return chosen
-        if holder.rank == own.rank:
-            by_address[holder.address] -= sizes[session]
-            by_user[holder] -= sizes[session]
+        if owner.rank == own.rank:
+            by_address[owner.address] -= sizes[session]
+            by_user[owner] -= sizes[session]
     return []
 
 
 def victims(
-    sizes: Mapping[T, int], total: int, limit: int, holder: Callable[[T], Holder]
+    sizes: Mapping[T, int], total: int, limit: int, owner: Callable[[T], MemoryOwner]
 ) -> Iterator[T]:
     """Yield the connections to close, until the total is a little below its limit. The margin
     keeps the next allocation from sorting all connections again.
@@ -127,7 +127,7 @@ def victims(
     """
     tree: dict[int, dict[str, dict[Hashable, list[T]]]] = {}
     for connection in sizes:
-        rank, address, user = holder(connection)
+        rank, address, user = owner(connection)
         tree.setdefault(rank, {}).setdefault(address, {}).setdefault(user, []).append(connection)
 
     def of_user(connections: list[T]) -> tuple[int, Iterator[T]]:

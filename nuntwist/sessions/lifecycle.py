@@ -44,7 +44,7 @@ CLOSED_AT_ONCE: Final = 1000
 
 
 @dataclass(eq=False)
-class Connections:
+class SessionManager:
     """Connects and disconnects the sessions of a node.
 
     :param enqueue: schedules the queued requests of a session to run later.

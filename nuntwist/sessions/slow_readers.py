@@ -16,7 +16,7 @@ from twisted.logger import Logger
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
-from nuntwist.sessions.eviction import Holder, ReadProgress, holder_of, victims
+from nuntwist.sessions.eviction import MemoryOwner, ReadProgress, owner_of, victims
 from nuntwist.sessions.session import Session
 
 RECOUNT_SECONDS: Final = 0.25
@@ -82,10 +82,10 @@ class SlowReaders:
             self._waiting_for[session] = None
             self._grown += size
             if self._grown > self._check_above:
-                self.take_back()
+                self.enforce_limit()
         return not output.discarded
 
-    def take_back(self) -> None:
+    def enforce_limit(self) -> None:
         """If the unsent output of all sessions together exceeds its limit, close some of them.
 
         The sum is recomputed only after the output has grown by 1/128 of the limit. So clients that
@@ -102,17 +102,17 @@ class SlowReaders:
         self._counted = sum(sizes.values())
         if self._counted <= limit:
             return
-        for session in victims(sizes, self._counted, limit, self._holder):
+        for session in victims(sizes, self._counted, limit, self._owner):
             self._counted -= sizes[session]
             del self._waiting_for[session]
             self._cut_off(session, limit, " for all together (by NUN_MAX_CONNECTIONS)")
 
-    def _holder(self, session: Session) -> Holder:
+    def _owner(self, session: Session) -> MemoryOwner:
         """Split each rank in two, so that stalled clients are closed before those that read."""
-        holder = holder_of(session)
+        owner = owner_of(session)
         progress = self._paused.get(session)
         is_reading = progress is None or not progress.is_stalled(self._seconds())
-        return holder._replace(rank=2 * holder.rank + is_reading)
+        return owner._replace(rank=2 * owner.rank + is_reading)
 
     def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:
         self._counters.watchers_closed += 1

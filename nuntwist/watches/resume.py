@@ -72,7 +72,7 @@ def index_of(position: str) -> int:
     return int(position.split("-")[1])
 
 
-class Wanted(Protocol):
+class KeyFilter(Protocol):
     """The keys to search the log for: exact keys, and prefixes."""
 
     @property
@@ -175,7 +175,7 @@ class _Block:
     names: list[tuple[int, bytes]] = field(default_factory=list)
     size: int = 0
 
-    def changed(self, number: int, patterns: Wanted, since: int) -> list[bytes]:
+    def changed(self, number: int, patterns: KeyFilter, since: int) -> list[bytes]:
         names = self.names
         indexes = self.indexes
         found = [key for key in patterns.exact if indexes.get((number, key), 0) > since]
@@ -224,7 +224,7 @@ class ChangeHistory:
         return index if is_known and is_same else None
 
     def changes_since(
-        self, database: StoredDatabase, patterns: Wanted, since: int, until: int
+        self, database: StoredDatabase, patterns: KeyFilter, since: int, until: int
     ) -> Generator[Sequence[bytes], None, bool]:
         """Yield the matching keys that have changed after the log index ``since``.
 

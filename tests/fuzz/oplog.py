@@ -40,7 +40,7 @@ from tests.fuzz.target import nothing_fails, put, tried
 
 NAME = segment_name(1)
 FIRST_STAMP = 1767323045678 << 16
-LIMITS = Limits(line=4_000, failed_logins=0)
+LIMITS = Limits(max_message_bytes=4_000, failed_logins=0)
 _FINAL_LINE = re.compile(r"ok \n|error .*\n")
 CHEAP = 1
 """The highest scrypt cost that these targets allow, so that hashing stays fast. Higher costs are

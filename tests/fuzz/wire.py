@@ -27,7 +27,7 @@ from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import cut, nothing_fails, put
 from tests.support.inputs.compression import CompressedPage
 
-LIMITS = Limits(line=400)
+LIMITS = Limits(max_message_bytes=400)
 _DATE = re.compile(rb"\r\nDate: [^\r]*")
 _SECRET = b"the content of a file that is not public"
 _CLOSE = 8

@@ -196,7 +196,7 @@ class SimulatedNode:
             return f"{election.state.name} {election.epoch_number} of {election.primary}"
         why_not = self.node.replica_set.not_serving()
         role = "FOLLOWER" if self.shared.appender is None else "PRIMARY"
-        return f"{role} {self.shared.peers.number} {why_not or 'serves'}"
+        return f"{role} {self.shared.peers.epoch_number} {why_not or 'serves'}"
 
     def wall(self) -> float:
         """Return the time on the node's wall clock."""
@@ -402,7 +402,9 @@ class SimulatedNode:
         """Take snapshots, and remove the part of the log that they cover, as an operator may do."""
         node = self.node
         taken = node.snapshots.take_changed()
-        taken.addCallback(lambda _: node.pipeline.journal.log.covered(node.snapshots.covered(), 0))
+        taken.addCallback(
+            lambda _: node.pipeline.journal.log.trim(node.snapshots.trimmable_index(), 0)
+        )
         taken.addErrback(lambda reason: reason.trap(CommandError))
 
 

@@ -80,7 +80,7 @@ class Outcomes:
             header = structs.replace(
                 header, due=job.cron.next_after(header.due), cron=job.cron.text
             )
-        self._writer.decide(database, records.new_key(), header.encode(b"{}"))
+        self._writer.write_unchecked(database, records.new_key(), header.encode(b"{}"))
 
     def started(
         self, database: StoredDatabase, entry: LogEntry, is_in_node: bool = False
@@ -218,7 +218,7 @@ class Outcomes:
             self._log(header, failure, "it will run again at its next time")
             self._repeat(database, entry, header, job)
         elif failure is None:
-            self._writer.decide(database, entry[KEY], None)
+            self._writer.write_unchecked(database, entry[KEY], None)
         elif failure.check(Refused):
             self._fail(database, entry, header, f"it has raised {header.error}")
         elif header.attempts >= job.attempts:
@@ -239,7 +239,7 @@ class Outcomes:
             for _, _, key in islice(jobs.irange(maximum=(cutoff, 0, b"")), SLICE_JOBS)
         ]
         for name, key in expired[:SLICE_JOBS]:
-            self._writer.decide(database, key, None)
+            self._writer.write_unchecked(database, key, None)
             self._counters.jobs_expired += 1
             if self._expiry_log.add(self._writer.clock.seconds()):
                 _logger.warn(
@@ -258,8 +258,8 @@ class Outcomes:
             header = structs.replace(header, due=job.cron.next_after(ran_at), wait=None)
         # Store the next repetition under a new id. A job may use its id as an idempotency key, and
         # an external service would then ignore the repetition as a duplicate.
-        self._writer.decide(database, entry[KEY], None)
-        self._writer.decide(database, records.new_key(), header.encode(b"{}"))
+        self._writer.write_unchecked(database, entry[KEY], None)
+        self._writer.write_unchecked(database, records.new_key(), header.encode(b"{}"))
 
     def _fail(self, database: StoredDatabase, entry: LogEntry, header: Header, why: str) -> None:
         self._counters.jobs_failed += 1
@@ -276,7 +276,9 @@ class Outcomes:
             self._calls.failed(header.name, failure, effect=effect, kind="job")
 
     def _store(self, database: StoredDatabase, entry: LogEntry, header: Header) -> None:
-        self._writer.decide(database, entry[KEY], header.encode(records.arguments_of(entry)))
+        self._writer.write_unchecked(
+            database, entry[KEY], header.encode(records.arguments_of(entry))
+        )
 
 
 def _text_of(failure: Failure) -> str:

@@ -16,7 +16,7 @@ from nuntwist.client.errors import Closed, Invalid
 from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import PendingRequest, Reply
 from nuntwist.client.values import Body
-from nuntwist.client.waiting import GiveUp, Start
+from nuntwist.client.waiting import AbortCall, Start
 from nuntwist.operations.in_process.local_backend import (
     CHUNK_TIMEOUT,
     LocalBackend,
@@ -80,14 +80,14 @@ class RelayDriver(LocalBackend):
     async def stop(self) -> None:
         """Do nothing, because each call has already waited for its response."""
 
-    def submit(self, request: PendingRequest) -> GiveUp:
+    def submit(self, request: PendingRequest) -> AbortCall:
         """Send a request to the node."""
         number = next(self._numbers)
         self._send(number, request.method, encode_params(request))
         self._replies[number] = request.reply
         return timeout_of(request)
 
-    def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
+    def transfer(self, request: ChunkRequest, reply: Reply) -> AbortCall:
         """Ask the node to store or read a chunk of a file."""
         number = next(self._numbers)
         self._send(number, "chunk", request)

@@ -35,7 +35,7 @@ SLOW_SECONDS: Final = 0.1
 _logger = Logger()
 
 
-class Functions:
+class TransactionRunner:
     """Runs the transactions of a node's applications.
 
     :ivar apps: the applications, by the name of their database.

@@ -96,7 +96,7 @@ class FileOperations:
         self.quotas.check(database, rules, rule, record)
         self._charge_memory(author, database, rules, record)
         file_id = token_hex(16)
-        self.writer.decide(database, record_key(file_id), record.encode())
+        self.writer.write_unchecked(database, record_key(file_id), record.encode())
         url = f"{_path(database, file_id)}?ticket={ticket_of(database, file_id)}"
         return Written(None, (json.encode({"url": url, "chunk_bytes": CHUNK_BYTES}).decode(),))
 
@@ -111,7 +111,7 @@ class FileOperations:
             return
         if not hmac.compare_digest(match[2], ticket_of(database, file_id).encode()):
             raise CommandError(b"the signature of the URL is wrong", ErrorKind.FORBIDDEN)
-        self.writer.decide(database, record_key(file_id), record.cancelled().encode())
+        self.writer.write_unchecked(database, record_key(file_id), record.cancelled().encode())
 
     @operation(Needs.DATABASE, Action.READ)
     def file_url(self, session: Session, key: bytes) -> FileUrl:

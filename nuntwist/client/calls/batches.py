@@ -15,7 +15,7 @@ from nuntwist.client.errors import Invalid, NuntwistError, WrongType
 from nuntwist.client.requests import MAX_IN_FLIGHT, PendingRequest, Reply, RequestKind
 from nuntwist.client.values import Body, encode, plain_scalar
 from nuntwist.client.values.dropped_fields import TypedReads
-from nuntwist.client.waiting import GiveUp
+from nuntwist.client.waiting import AbortCall
 
 BATCH_KEYS: Final = 1_000
 """How many writes ``set_many`` queues before it waits for their responses."""
@@ -77,7 +77,7 @@ def _naming(key: object, error: NuntwistError) -> NuntwistError:
     return type(error)(f"{key}: {error}", {**error.data, "key": key})
 
 
-def submit_batch(backend: Backend, batch: Writes, reply: Reply) -> GiveUp:
+def submit_batch(backend: Backend, batch: Writes, reply: Reply) -> AbortCall:
     """Queue all writes of a batch.
 
     :param reply: gets the first error or None, when every write has an outcome.

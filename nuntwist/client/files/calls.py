@@ -20,7 +20,7 @@ from nuntwist.client.files.uploads import Upload
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.values import decode, encode
 from nuntwist.client.values.unset import encode_patch
-from nuntwist.client.waiting import GiveUp
+from nuntwist.client.waiting import AbortCall
 
 RESUME_SECONDS: Final = 60.0
 """The least default timeout once a transfer has begun, so that it outlasts a restart."""
@@ -101,14 +101,14 @@ class FileCalls(Caller):
             raise
 
     async def _in_backend(self, action: Callable[[], None]) -> None:
-        def start(reply: Reply) -> GiveUp:
+        def start(reply: Reply) -> AbortCall:
             action()
             reply(None)
             return partial(Timeout, "")
 
         await self._driver.wait(start, None)
 
-    def _submit(self, request: PendingRequest) -> GiveUp:
+    def _submit(self, request: PendingRequest) -> AbortCall:
         if self._uploads:
             for upload in tuple(self._uploads.values()):
                 if any(map(upload.is_superseded_by, request.operations)):

@@ -15,7 +15,7 @@ from nuntwist.client.driver import Driver
 from nuntwist.client.errors import Conflict, Timeout
 from nuntwist.client.requests import PendingRequest, Reply, RequestKind
 from nuntwist.client.values import Body, matches
-from nuntwist.client.waiting import GiveUp
+from nuntwist.client.waiting import AbortCall
 from nuntwist.client.write_kinds import write_kind_of
 
 
@@ -43,7 +43,7 @@ class Upload:
         if self._is_cancelled:
             raise self._conflict()
 
-    def request_ticket(self, params: dict[str, Any], reply: Reply) -> GiveUp:
+    def request_ticket(self, params: dict[str, Any], reply: Reply) -> AbortCall:
         """Ask for the ticket. One that arrives after a cancellation is given back."""
 
         def on_ticket(outcome: object) -> None:
@@ -57,7 +57,7 @@ class Upload:
         withdraw = self._submit(request)
         return lambda: Timeout("the upload has not begun") if request.may_be_done else withdraw()
 
-    def write(self, params: dict[str, Any], reply: Reply) -> GiveUp:
+    def write(self, params: dict[str, Any], reply: Reply) -> AbortCall:
         """Write the key. From now on, the session keeps later calls behind this one."""
         self._leave()
         return self._submit(PendingRequest("set", params, RequestKind.WRITE, reply))
@@ -87,7 +87,7 @@ class Upload:
                 return fields.get("file") == Raw(b"null")
         return bool(operation["op"] == "remove")
 
-    def _submit(self, request: PendingRequest) -> GiveUp:
+    def _submit(self, request: PendingRequest) -> AbortCall:
         if self._is_cancelled:
             request.reply(self._conflict())
             return self._conflict

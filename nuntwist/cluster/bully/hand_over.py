@@ -58,11 +58,11 @@ class HandOver:
         voter.reluctant |= for_good
         peers.set_in_sync_with(None)
         self._replica.pause()
-        number = peers.number
+        number = peers.epoch_number
         until = peers.clock.seconds() + HAND_OVER_SECONDS
         while peers.failed is None and peers.clock.seconds() < until:
             is_elected_again = (
-                self._node_state.is_elected and peers.number != number and not for_good
+                self._node_state.is_elected and peers.epoch_number != number and not for_good
             )
             if is_elected_again or peers.primary not in (None, peers.me):
                 return

@@ -25,9 +25,9 @@ from nuntwist.cluster.bully.waiting_messages import WaitingMessages
 from nuntwist.cluster.hard_state import UNSETTLED
 from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
-from nuntwist.cluster.status import SetStatus
+from nuntwist.cluster.status import ReplicaSetStatus
 from nuntwist.errors import NO_PRIMARY, CommandError, Error, ErrorKind
-from nuntwist.protocol.calls.results import ReplicaView, SetView
+from nuntwist.protocol.calls.results import ReplicaSetView, ReplicaView
 
 ALONE: Final = b"this node is alone: start it with NUN_REPLICATE_ADDR to be in a set"
 MAX_SHOWN: Final = 100
@@ -38,7 +38,7 @@ CHECK_SECONDS: Final = 0.05
 """Seconds between two checks of whether an invited node has joined."""
 
 
-class ClusterStatus(SetStatus):
+class ClusterStatus(ReplicaSetStatus):
     """The status of a Bully replica set, as one member sees it."""
 
     def __init__(
@@ -62,12 +62,12 @@ class ClusterStatus(SetStatus):
 
     # -- what is shown -----------------------------------------------------------------------
 
-    def view(self) -> SetView:
+    def view(self) -> ReplicaSetView:
         set_id = self.voter.peers.set_id
         is_formed = self.discovery.hello().formed
         snapshots = self.voter.identity.hard_state.restored_from
         return replace(
-            self._view(set_id, is_formed, self.secondary.trouble, self._replicas()),
+            self._view(set_id, is_formed, self.secondary.log_error, self._replicas()),
             unsettled=self.voter.identity.hard_state.unsettled,
             restored_from=None if snapshots is None else time_text(snapshots.time),
             listed=self.voter.peers.options.others,
@@ -246,7 +246,7 @@ class ClusterStatus(SetStatus):
                 changes.readmit(node, self.primary.committed)
                 # Repeat the invitation: a connection may be replaced while it is under way, and a
                 # node ignores it until the node has received the log entry of its own removal.
-                peers.send(node, Invitation(peers.number, peers.set_id))
+                peers.send(node, Invitation(peers.epoch_number, peers.set_id))
             if peers.clock.seconds() >= until:
                 raise CommandError(self._why_not_joined(node, address).encode())
             await deferLater(peers.clock, CHECK_SECONDS)

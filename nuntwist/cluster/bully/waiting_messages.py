@@ -63,7 +63,7 @@ class WaitingMessages:
         logged elsewhere."""
         peers = self._peers
         primary = peers.primary
-        if peers.has_won_election or self._secondary.trouble is not None:
+        if peers.has_won_election or self._secondary.log_error is not None:
             return None
         if primary is not None:
             if not peers.is_in_sync:

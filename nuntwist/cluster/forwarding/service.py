@@ -32,7 +32,7 @@ NO_PART: Final = Error(
 class ForwardingService:
     """Forwarding on one node.
 
-    :param trouble: returns why the local log refuses new entries; None if it accepts them.
+    :param log_error: returns why the local log refuses new entries; None if it accepts them.
     """
 
     def __init__(
@@ -40,11 +40,11 @@ class ForwardingService:
         peers: Peers,
         pipeline: Pipeline,
         catalogue: Catalogue,
-        trouble: Callable[[], str | None],
+        log_error: Callable[[], str | None],
     ) -> None:
         self._cipher = RequestCipher(peers.options.key)
         self._peers = peers
-        self._trouble = trouble
+        self._log_error = log_error
         self._held_by: Error | None = None
         self._node_state = pipeline.node_state
         self._scheduler = pipeline.scheduler
@@ -71,7 +71,7 @@ class ForwardingService:
         if primary is None:
             self.forwarder.lost()
             return
-        number = self._peers.number
+        number = self._peers.epoch_number
 
         def send(session: int, request: int, lowest: int, items: Items, is_heavy: bool) -> None:
             message = Forward(number, session, request, lowest, items, is_heavy=is_heavy)
@@ -90,11 +90,11 @@ class ForwardingService:
     def _obstacle(self) -> Error | None:
         """Return the error that prevents this node from forwarding even if there is a primary; None
         if there is none."""
-        trouble = self._trouble()
+        log_error = self._log_error()
         if self._peers.failed is not None:
             return NO_PART
-        if trouble is not None:
-            return storage_unavailable(trouble)
+        if log_error is not None:
+            return storage_unavailable(log_error)
         return self._held_by
 
     def _send(self, node: int, message: Forward | Outcome) -> None:
@@ -118,7 +118,7 @@ class ForwardingService:
         number = message.epoch_number
         # Drop a request from an earlier epoch or from a connection that has since been lost. Its
         # sender repeats it.
-        is_current = connection is peers.connections.get(sender) and number == peers.number
+        is_current = connection is peers.connections.get(sender) and number == peers.epoch_number
         if not (is_current and peers.is_in_sync and self._node_state.is_primary):
             return
 
@@ -153,5 +153,5 @@ class ForwardingService:
         return round(scheduler.pause_of(account) * 1e6)
 
     def _on_response(self, sender: int, message: Outcome) -> None:
-        if sender == self._peers.in_sync_with and message.epoch_number == self._peers.number:
+        if sender == self._peers.in_sync_with and message.epoch_number == self._peers.epoch_number:
             self.forwarder.outcome(message)

@@ -21,9 +21,9 @@ from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.clock_skew import ForeignStamps
 from nuntwist.database.database import CONNECTIONS_KEY, StoredDatabase
 from nuntwist.pipeline.batches import Batches
-from nuntwist.pipeline.revocation import Access
+from nuntwist.pipeline.revocation import AccessRevoker
 from nuntwist.scheduling.scheduler import Scheduler
-from nuntwist.sessions.lifecycle import Connections
+from nuntwist.sessions.lifecycle import SessionManager
 from nuntwist.watches.index_cache import IndexCache
 
 
@@ -31,16 +31,16 @@ from nuntwist.watches.index_cache import IndexCache
 class StateSwap:
     """Swaps the state of one node with a received one.
 
-    :param _access: ends the sessions and subscriptions that the new state no longer allows.
+    :param _revoker: ends the sessions and subscriptions that the new state no longer allows.
     """
 
     _catalogue: Catalogue
     _journal: Journal
     _scheduler: Scheduler
     _batches: Batches
-    _connections: Connections
+    _session_manager: SessionManager
     _foreign_stamps: ForeignStamps
-    _access: Access
+    _revoker: AccessRevoker
     _indexes: IndexCache
 
     def run(self, staged: StateLoader) -> int:
@@ -55,10 +55,10 @@ class StateSwap:
         def tell() -> int:
             # Recheck access rights before sending events, because the new state may forbid some
             # sessions to read the keys that they watch.
-            self._access.recheck_all()
+            self._revoker.recheck_all()
             for database, before in pairs:
-                self._access.apply_missed_sign_outs(database, before)
-                self._connections.end_watches(database)
+                self._revoker.apply_missed_sign_outs(database, before)
+                self._session_manager.end_watches(database)
             return sum(self._tell(database, before, visible) for database, before in pairs)
 
         def replace() -> Callable[[], int]:
@@ -98,7 +98,7 @@ class StateSwap:
         gone = [old for number, old in old_by_id.items() if catalogue.by_id.get(number) is not old]
         for database in gone:
             replaced = database.name in catalogue.by_name
-            self._connections.database_gone(database, replaced)
+            self._session_manager.database_gone(database, replaced)
         self._foreign_stamps.observe(staged.begin.stamp)
         # Keep the current commit index, because the received state may include entries that are not
         # committed yet.

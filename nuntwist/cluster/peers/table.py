@@ -246,7 +246,7 @@ class Peers:
     :ivar handlers: the handler of each message class; see :meth:`register`.
     :ivar rule_settings: for each connected node, the newer settings of access rules that it
         supports; see :mod:`nuntwist.access.rule_compatibility`.
-    :ivar number: the number of the current epoch.
+    :ivar epoch_number: the number of the current epoch.
     :ivar primary: the id of the primary of that epoch; None if there is none.
     :ivar in_sync_with: the id of the primary with whose log this node is in sync. It is this node's
         own id if it is the primary and accepts writes, and None if neither is the case.
@@ -264,7 +264,7 @@ class Peers:
         self.connections = ConnectionTable(me, clock, options.timing.election_timeout)
         self.handlers: dict[type, Callable[[int, Any], None]] = {}
         self.rule_settings: dict[int, tuple[str, ...]] = {}
-        self.number = 0
+        self.epoch_number = 0
         self.primary: int | None = None
         self.in_sync_with: int | None = None
         self.failed: str | None = None
@@ -289,16 +289,16 @@ class Peers:
     def enter_epoch(self, number: int, primary: int | None) -> bool:
         """Record the current epoch and its primary. Return whether either has changed, in which
         case this node is no longer in sync."""
-        if (number, primary) == (self.number, self.primary):
+        if (number, primary) == (self.epoch_number, self.primary):
             return False
         self.set_in_sync_with(None)
-        self.number = number
+        self.epoch_number = number
         self.primary = primary
         return True
 
     def forget_primary(self) -> None:
         """Know no primary, because this node stops taking part in its replica set."""
-        self.enter_epoch(self.number, None)
+        self.enter_epoch(self.epoch_number, None)
 
     def fail(self, why: str) -> None:
         """Record the error that makes this node leave its replica set."""

@@ -36,7 +36,7 @@ Read the modules in this order:
 - ``entries``: the format of the entries.
 - ``follower`` and ``appender``: read the engine's log, and append to it as the primary.
 - ``member``: decides which role this node has.
-- ``standings``: the status messages between nodes.
+- ``peer_statuses``: the status messages between nodes.
 - ``catch_up`` and ``checkpoints``: bring a lagging follower up to date.
 - ``partitions``: chooses the primary when nodes reach the engine but not each other.
 - ``outages``: keeps clients connected while the engine cannot be reached.

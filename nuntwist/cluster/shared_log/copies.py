@@ -23,9 +23,9 @@ from twisted.logger import Logger
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.read_index import ReadIndexReply, ReadIndexRequest
 from nuntwist.cluster.shared_log.follower import Follower
+from nuntwist.cluster.shared_log.peer_statuses import PeerStatus
 from nuntwist.cluster.shared_log.secret import COPY_ADVICE
-from nuntwist.cluster.shared_log.standings import Standing
-from nuntwist.commit.replica_set import Obstacle
+from nuntwist.commit.replica_set import UnavailableReason
 
 STALE_SECONDS: Final = 10.0
 """For how long the engine may lack a reported commit. A failover of the engine takes less."""
@@ -33,8 +33,10 @@ PROBE: Final = 0
 """The request id of a probe. The ids of linearizable reads begin at 1."""
 PROBE_SECONDS: Final = 1.0
 """The pause before a probe is repeated, if the primary has not confirmed it."""
-UNVERIFIED: Final = Obstacle("no new entry of the primary has appeared in this node's engine yet")
-STALE: Final = Obstacle(
+UNVERIFIED: Final = UnavailableReason(
+    "no new entry of the primary has appeared in this node's engine yet"
+)
+STALE: Final = UnavailableReason(
     "this node's engine lacks commits of the primary",
     f"NUN_OPLOG leads to a copy or to a stale server. {COPY_ADVICE}",
     is_stalled=True,
@@ -73,7 +75,7 @@ class CopyCheck:
         """Whether a commit was reported that this node has not seen in its engine."""
         return self._reported_at is not None
 
-    def obstacle(self) -> Obstacle | None:
+    def why_unavailable(self) -> UnavailableReason | None:
         """Return why this node does not follow a primary that it has reached; None otherwise."""
         if self.is_stale:
             return STALE
@@ -104,7 +106,7 @@ class CopyCheck:
             self._probed_at = self._clock.seconds()
             self._peers.send(leader, ReadIndexRequest(newest.epoch, PROBE))
 
-    def standing_received(self, node: int, standing: Standing) -> None:
+    def status_received(self, node: int, status: PeerStatus) -> None:
         """Take the commit index of a peer as a report, if the log names that peer as primary.
 
         No other peer counts, so that a copy cannot stop the original by connecting to it.
@@ -112,12 +114,12 @@ class CopyCheck:
         newest = self._follower.newest
         if newest is None or newest.claimant.process == self._peers.me:
             return
-        is_primary = node == newest.claimant.process and standing.epoch_number != 0
+        is_primary = node == newest.claimant.process and status.epoch_number != 0
         # The original may have restarted or changed its primary since the copy was made.
         has_address = self._peers.address_of(node) == newest.claimant.address
-        is_successor = has_address and standing.in_sync_set == newest.set_id
-        if (is_primary or is_successor) and standing.index > newest.end.index:
-            self._report(standing.index)
+        is_successor = has_address and status.in_sync_set == newest.set_id
+        if (is_primary or is_successor) and status.index > newest.end.index:
+            self._report(status.index)
 
     def probe_answered(self, reply: ReadIndexReply) -> None:
         """Take the response to a probe as a report, if the primary has appended an entry for it."""

@@ -38,7 +38,7 @@ class Contradiction(NodeError):
     """The log in NATS or PostgreSQL differs from what this node knows to be committed."""
 
 
-class Shortfall(EngineUnavailable):
+class EngineLogTooShort(EngineUnavailable):
     """The log in NATS or PostgreSQL ends before an entry that this node knows to be committed."""
 
 

@@ -18,7 +18,7 @@ from nuntwist.cluster.shared_log.entries import (
     Claimant,
     Contradiction,
     EngineEntry,
-    Shortfall,
+    EngineLogTooShort,
     TimedLog,
     checksum_of,
     decode,
@@ -148,7 +148,7 @@ class Follower:
             # newest entry, to learn which node is primary and can send one.
             last = await self._look_at_end()
             if last is not None and last[0] < self._reached[0]:
-                raise self._shortfall(last[0])
+                raise self._too_short(last[0])
         elif not self._is_located:
             await self._locate()
         elif not await self.verify():
@@ -162,7 +162,7 @@ class Follower:
     async def _read_on(self) -> None:
         result = await self._log.read(self.number, READ_ENTRIES)
         if result.last < self.number:
-            raise self._shortfall(result.last)
+            raise self._too_short(result.last)
         self.known = max(self.known, result.last)
         for number, data in result.entries:
             if not self._take(number, data):
@@ -185,7 +185,7 @@ class Follower:
             return True
         result = await self._log.read(self.number - 1, 1)
         if result.last < self.number:
-            raise self._shortfall(result.last)
+            raise self._too_short(result.last)
         if not result.entries:
             raise EngineUnavailable(f"it does not return its entry {self.number}")
         number, data = result.entries[0]
@@ -208,8 +208,8 @@ class Follower:
             return False
         return entry.end == self.end and self.end.index >= self._replica.journal.committed
 
-    def _shortfall(self, last: int) -> Shortfall:
-        return Shortfall(
+    def _too_short(self, last: int) -> EngineLogTooShort:
+        return EngineLogTooShort(
             f"it ends at entry {last}, but this node has seen more. If it was rolled back or"
             " emptied, see docs/operations/engine-runbooks.md; this node keeps its data and"
             " does not lead"
@@ -232,7 +232,7 @@ class Follower:
         last = await self._look_at_end()
         committed = self._replica.journal.committed
         if (0 if last is None else last[1].end.index) < max(committed, self._replica.committed):
-            raise self._shortfall(0 if last is None else last[0])
+            raise self._too_short(0 if last is None else last[0])
         self.number = 0
         self.head = None
         self._checksum = 0

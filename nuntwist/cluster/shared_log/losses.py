@@ -20,7 +20,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
 from nuntwist.cluster.shared_log.entries import timed
-from nuntwist.commit.replica_set import Obstacle
+from nuntwist.commit.replica_set import UnavailableReason
 from nuntwist.errors import EngineUnavailable
 from nuntwist.interfaces import Engine
 
@@ -33,10 +33,14 @@ REMEDY: Final = (
     "Recover them with nun-db backup-app or backup from a node that still has them, or give them up"
     " with nun-db accept-loss; see docs/operations/engine-runbooks.md"
 )
-HAS_WRITES: Final = Obstacle(LOST, "this node still has them, so keep it running", is_stalled=True)
-LACKS_WRITES: Final = Obstacle(LOST, "this node lacks them, so it waits", is_stalled=True)
-HAS_OTHER_DATA: Final = Obstacle(LOST, "the data directory may still have them", is_stalled=True)
-ONLY_HEARTBEATS: Final = Obstacle(
+HAS_WRITES: Final = UnavailableReason(
+    LOST, "this node still has them, so keep it running", is_stalled=True
+)
+LACKS_WRITES: Final = UnavailableReason(LOST, "this node lacks them, so it waits", is_stalled=True)
+HAS_OTHER_DATA: Final = UnavailableReason(
+    LOST, "the data directory may still have them", is_stalled=True
+)
+ONLY_HEARTBEATS: Final = UnavailableReason(
     "the engine may have lost acknowledged writes",
     "this node has seen only heartbeats go missing, but other instances or nodes, and the accounts,"
     " may have lost more",
@@ -59,18 +63,18 @@ class Losses:
         # The number that the next loss gets; None until this process has agreed with the log. It
         # stays the same while the node disagrees, so an accepted loss is never reported again.
         self._next_number: int | None = None
-        self._finding: Obstacle | None = None
+        self._finding: UnavailableReason | None = None
 
     @property
     def is_marked(self) -> bool:
         """Whether a loss waits for an operator."""
         return self._marker is not None and self._marker.is_set
 
-    def obstacle(self) -> Obstacle | None:
+    def why_unavailable(self) -> UnavailableReason | None:
         """Return why the marker keeps this node from serving; None if it is not set."""
         if not self.is_marked:
             return None
-        return self._finding or Obstacle(LOST, is_stalled=True)
+        return self._finding or UnavailableReason(LOST, is_stalled=True)
 
     def log_agrees(self) -> None:
         """Record that this node has read the log to its end, and has no other committed entries."""
@@ -97,7 +101,7 @@ class Losses:
         else:
             self._report(ONLY_HEARTBEATS if has_all_writes else HAS_WRITES)
 
-    def _report(self, finding: Obstacle) -> None:
+    def _report(self, finding: UnavailableReason) -> None:
         if not self.is_marked:
             self._finding = None
         elif finding is not self._finding:

@@ -46,7 +46,7 @@ from nuntwist.cluster.shared_log.entries import (
     WRITE_SECONDS,
     Claimant,
     Contradiction,
-    Shortfall,
+    EngineLogTooShort,
     TimedLog,
     encode,
 )
@@ -54,10 +54,10 @@ from nuntwist.cluster.shared_log.follower import POLL_SECONDS, Follower
 from nuntwist.cluster.shared_log.losses import LOST, Losses
 from nuntwist.cluster.shared_log.outages import PAUSE_AFTER_SECONDS, OutageSessions
 from nuntwist.cluster.shared_log.partitions import SILENT_TIMEOUTS, Heartbeats, Takeover
+from nuntwist.cluster.shared_log.peer_statuses import PeerStatus, PeerStatuses
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
 from nuntwist.cluster.shared_log.slow_commits import SLOW_DRAIN_SECONDS, SlowCommits
-from nuntwist.cluster.shared_log.standings import Standing, Standings
-from nuntwist.commit.replica_set import Obstacle
+from nuntwist.commit.replica_set import UnavailableReason
 from nuntwist.errors import (
     NO_PRIMARY,
     CommandError,
@@ -145,21 +145,21 @@ class SharedLogMember:
         )
         self._catch_up = FollowerCatchUp(peers, parts, self.services, follower, self._checkpoints)
         self.appender: Appender | None = None
-        self.standings = Standings(peers, parts.replica.journal)
-        peers.register(self._standing_received, Standing)
+        self.statuses = PeerStatuses(peers, parts.replica.journal)
+        peers.register(self._status_received, PeerStatus)
         self.engine_health = EngineHealth(engine.description, self.replica.counters, clock)
         self.slow_commits = SlowCommits(log, self.engine_health, self.replica.batches.stalls, peers)
         self.losses = Losses(engine, follower, clock)
         self.copy_check = CopyCheck(peers, follower)
         self._outage = OutageSessions(
-            self.replica, self.standings, self.engine_health, self._accepts_writes, clock
+            self.replica, self.statuses, self.engine_health, self._accepts_writes, clock
         )
         self.transitions: deque[str] = deque(maxlen=TRANSITIONS)
         self.running = False
         self._is_stopping = False
         self._tasks: list[Deferred[None]] = []
         self._sleep: Deferred[None] | None = None
-        self._disk_trouble: str | None = None
+        self._log_error: str | None = None
         self._addresses: set[str] = set()
         self._resigned = 0  # The last epoch in which this node resigned as primary.
         self._heard_number = 0  # The value of follower.known when it was last checked.
@@ -210,7 +210,7 @@ class SharedLogMember:
         self.replica.stand_by()
         self._outage.send_away("it has left its replica set")
         self.services.staleness.cut_off()
-        self._send_standing(force=True)
+        self._send_status(force=True)
 
     def _crashed(self, failure: Failure) -> None:
         if self.running:
@@ -246,7 +246,7 @@ class SharedLogMember:
         if self.appender is appender:
             self._resign("it is handing over the role")
         # Wait for the next primary, so that the writes held on this node can be forwarded to it.
-        successors = self.standings.has_successor
+        successors = self.statuses.has_successor
         while successors and not self.peers.is_in_sync and self._clock.seconds() < until:
             await deferLater(self._clock, 0.01)
 
@@ -290,14 +290,18 @@ class SharedLogMember:
         self.follower.start_again()
         self._clock.callLater(0.0, self._wake)
 
-    def trouble(self) -> str | None:
-        return self._disk_trouble
+    def log_error(self) -> str | None:
+        return self._log_error
 
-    def log_obstacle(self) -> Obstacle | None:
-        return self.losses.obstacle() or self.engine_health.obstacle() or self.copy_check.obstacle()
+    def why_engine_unavailable(self) -> UnavailableReason | None:
+        return (
+            self.losses.why_unavailable()
+            or self.engine_health.why_unavailable()
+            or self.copy_check.why_unavailable()
+        )
 
     def _accepts_writes(self) -> bool:
-        return self.services.readiness.obstacle(stale=None) is None
+        return self.services.readiness.why_unavailable(stale=None) is None
 
     def _in_sync_changed(self) -> None:
         self.services.in_sync_changed()
@@ -339,10 +343,10 @@ class SharedLogMember:
     async def _step_or_mark_loss(self) -> None:
         try:
             await self._step()
-        except (Shortfall, Contradiction) as error:
+        except (EngineLogTooShort, Contradiction) as error:
             # The next step looks again if this fails, or if the marked server may be a stale one.
             await self.losses.log_disagrees()
-            raise Shortfall(str(error)) if self.losses.is_marked else error from None
+            raise EngineLogTooShort(str(error)) if self.losses.is_marked else error from None
 
     async def _step(self) -> None:
         appender = self.appender
@@ -354,7 +358,7 @@ class SharedLogMember:
                 self._end_epoch("another node has claimed the role")
             return
         await self.follower.step()
-        self._disk_trouble = None if self.follower.is_at_end else self._disk_trouble
+        self._log_error = None if self.follower.is_at_end else self._log_error
         self._update()
         self.copy_check.log_read(began)
         if self.follower.lacks is not None:
@@ -397,7 +401,7 @@ class SharedLogMember:
         # take the role again first. It may have records that the shared log lacks.
         self._takeover.wait_again()
         newest = self.follower.newest
-        former = self.standings.get(newest.claimant.process) if newest else None
+        former = self.statuses.get(newest.claimant.process) if newest else None
         # Occasional failures must not renew the head start, or no node would ever take over.
         is_outage = self._clock.seconds() >= self.engine_health.responded_at + PAUSE_AFTER_SECONDS
         if is_outage and former is not None and former.may_lead and not former.epoch_number:
@@ -421,13 +425,13 @@ class SharedLogMember:
 
     def _disk_fails(self, why: str) -> None:
         self.follower.start_again()
-        if self._disk_trouble is None:
+        if self._log_error is None:
             _logger.error(
                 "this node cannot store the log of its replica set; it tries again every second. If"
                 " the disk is full or has failed, free space or repair it: {why}",
                 why=why,
             )
-        self._disk_trouble = why
+        self._log_error = why
 
     # -- becoming primary, and resigning -------------------------------------------------------
 
@@ -449,8 +453,8 @@ class SharedLogMember:
         is_own = newest.claimant == self._me or (
             self._is_own(newest.claimant) and not self._has_claimed
         )
-        standing = self.standings.get(newest.claimant.process)
-        if is_own or (standing is not None and standing.resigned == newest.epoch):
+        status = self.statuses.get(newest.claimant.process)
+        if is_own or (status is not None and status.resigned == newest.epoch):
             return True
         # If the primary refuses this node's handshake (for its version or certificate), it is
         # alive, so keep waiting. The exception is a primary that has accepted this node before: a
@@ -504,7 +508,7 @@ class SharedLogMember:
     def _resign(self, why: str) -> None:
         self._resigned = self.own_epoch() or 0
         self._not_before = (
-            self._clock.seconds() + self._election_timeout * self.standings.has_successor
+            self._clock.seconds() + self._election_timeout * self.statuses.has_successor
         )
         self._end_epoch(why)
         self._update()
@@ -557,9 +561,9 @@ class SharedLogMember:
         oplog = self.replica.journal.oplog
         if appender is not None and self._clock.seconds() > appender.heard_at + WRITE_SECONDS:
             reason = f"the engine has not responded for {WRITE_SECONDS:g} s"
-            was_paused = self._resumed_at > appender.heard_at and self.engine_health.away is None
+            was_paused = self._resumed_at > appender.heard_at and self.engine_health.outage is None
             self._end_epoch("its process was suspended or blocked" if was_paused else reason)
-        elif appender and oplog.refusal and self.standings.has_successor and not appender.has_work:
+        elif appender and oplog.refusal and self.statuses.has_successor and not appender.has_work:
             self._resign(f"its log refuses writes: {oplog.refusal}")
         elif appender is not None:
             self._report_reach(appender)
@@ -578,7 +582,7 @@ class SharedLogMember:
         received = {
             node_address(connection.peer.address)
             for node, connection in connections
-            if connection.peer and connection.heard >= since and node in self.standings
+            if connection.peer and connection.heard >= since and node in self.statuses
         }
         return received - {node_address(self._me.address)}
 
@@ -629,7 +633,7 @@ class SharedLogMember:
             self.services.staleness.cut_off()
         elif self.appender is None:
             self._observe_primary()
-            self._catch_up.update_in_sync(self.standings.of_primary)
+            self._catch_up.update_in_sync(self.statuses.of_primary)
         is_other = newest is not None and not self._is_own(newest.claimant)
         if newest is not None and not is_other:
             self._check_for_twin(newest.claimant)
@@ -640,7 +644,7 @@ class SharedLogMember:
         if addresses != self._addresses:
             self._addresses = addresses
             self._dial(sorted(addresses))
-        self._send_standing()
+        self._send_status()
 
     def _check_for_twin(self, claimant: Claimant) -> None:
         """Log an error if another node is configured with this node's address.
@@ -661,8 +665,8 @@ class SharedLogMember:
         newest = self.follower.newest
         if newest is None:
             return None
-        standing = self.standings.get(newest.claimant.process)
-        leads = standing is not None and standing.epoch_number == newest.epoch
+        status = self.statuses.get(newest.claimant.process)
+        leads = status is not None and status.epoch_number == newest.epoch
         return newest.claimant.process if leads else None
 
     def _update_primary(self) -> None:
@@ -687,33 +691,33 @@ class SharedLogMember:
 
     # -- connections ---------------------------------------------------------------------------
 
-    def _send_standing(self, force: bool = False) -> None:
+    def _send_status(self, force: bool = False) -> None:
         if self.copy_check.is_verified:
             epoch = self.own_epoch() or 0
             set_id = self.identity.hard_state.shared
             is_slow = self.slow_commits.is_slow
-            self.standings.send(epoch, self._may_lead, self._resigned, set_id, is_slow, force)
+            self.statuses.send(epoch, self._may_lead, self._resigned, set_id, is_slow, force)
 
-    def _standing_received(self, node: int, standing: Standing) -> None:
-        self.standings.record(node, standing)
-        self.copy_check.standing_received(node, standing)
-        if not standing.is_reader:
+    def _status_received(self, node: int, status: PeerStatus) -> None:
+        self.statuses.record(node, status)
+        self.copy_check.status_received(node, status)
+        if not status.is_reader:
             self._heartbeats.note_candidate(self.peers.address_of(node))
 
     def connected(self, connection: PeerConnection) -> None:
         """A connection to another node is established."""
         is_kept = self.peers.connections.add(connection, self.disconnected)
         if is_kept and self.copy_check.is_verified:
-            connection.send(self.standings.own)
+            connection.send(self.statuses.own)
 
     def disconnected(self, connection: PeerConnection) -> None:
         """A connection is closed."""
         node = self.peers.connections.node_of(connection)
         if node is None:
             return
-        standing = self.standings.forget(node)
+        status = self.statuses.forget(node)
         newest = self.follower.newest
-        if standing is not None and newest is not None and standing.resigned == newest.epoch:
+        if status is not None and newest is not None and status.resigned == newest.epoch:
             self._takeover.stop_waiting()
         self.peers.forget(node)
         self.services.lost(node)
@@ -729,8 +733,8 @@ class SharedLogMember:
             self.copy_check.probe_answered(message)
             return
         handler(node, message)
-        if isinstance(message, Standing):
-            if message.epoch_number > self.peers.number:
+        if isinstance(message, PeerStatus):
+            if message.epoch_number > self.peers.epoch_number:
                 # The sender has become primary in a newer epoch, and the notification from the
                 # shared log has not arrived yet. Read the shared log at once.
                 self._polled_at = -math.inf

@@ -63,7 +63,7 @@ class SlowCommits:
             return
         began = self._log.waiting_since()
         # NATS repeats a slow call instead of waiting, because a failover may have lost it.
-        is_trying = began is not None or self._health.away is not None
+        is_trying = began is not None or self._health.outage is not None
         is_recent = now < self._health.responded_at + OUTAGE_SECONDS
         if is_trying and is_recent and self._peers.has_won_election:
             self._stalls.excuse()

@@ -12,23 +12,23 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.cluster.shared_log.member import SharedLogMember
-from nuntwist.cluster.shared_log.standings import Standing
-from nuntwist.cluster.status import SetStatus
-from nuntwist.commit.replica_set import Obstacle
+from nuntwist.cluster.shared_log.peer_statuses import PeerStatus
+from nuntwist.cluster.status import ReplicaSetStatus
+from nuntwist.commit.replica_set import UnavailableReason
 from nuntwist.errors import CommandError
-from nuntwist.protocol.calls.results import ReplicaView, SetView
+from nuntwist.protocol.calls.results import ReplicaSetView, ReplicaView
 
 NO_MEMBERS: Final = b"a set on an engine has no list of members: start or stop that node"
 
 
-class SharedLogStatus(SetStatus):
+class SharedLogStatus(ReplicaSetStatus):
     """The status of a replica set on a shared log, as one node sees it."""
 
     def __init__(self, member: SharedLogMember) -> None:
         super().__init__(member.peers, member.replica, member.services.readiness)
         self.member = member
 
-    def view(self) -> SetView:
+    def view(self) -> ReplicaSetView:
         member = self.member
         set_id = self.member.identity.hard_state.shared
         role = _role(member.is_reader, is_following=member.peers.primary is not None)
@@ -36,40 +36,42 @@ class SharedLogStatus(SetStatus):
             "Primary" if self._node_state.is_elected else role, not member.is_reader
         )
         # The peers of a node on a copy of the engine belong to the original.
-        standings = member.standings.items() if member.copy_check.may_follow else ()
-        others = [self._other(*item) for item in standings]
-        trouble = member.trouble() or self._engine_trouble()
+        statuses = member.statuses.items() if member.copy_check.may_follow else ()
+        others = [self._other(*item) for item in statuses]
+        trouble = member.log_error() or self._engine_trouble()
         return self._view(set_id, bool(set_id), trouble, [mine, *others])
 
     def warnings(self) -> Sequence[str]:
         slow_commits = self.member.slow_commits
         # A follower makes no commits, so it relies on its primary.
-        primary = self.member.standings.of_primary
+        primary = self.member.statuses.of_primary
         is_slow = slow_commits.is_slow or (primary is not None and primary.is_engine_slow)
         return [slow_commits.warning] if is_slow else []
 
     def _engine_trouble(self) -> str | None:
         member = self.member
         obstacle = (
-            member.losses.obstacle() or member.engine_health.away or member.copy_check.obstacle()
+            member.losses.why_unavailable()
+            or member.engine_health.outage
+            or member.copy_check.why_unavailable()
         )
         return None if obstacle is None else str(obstacle)
 
-    def _other(self, node: int, standing: Standing) -> ReplicaView:
+    def _other(self, node: int, status: PeerStatus) -> ReplicaView:
         peers = self.member.peers
         oplog = self.member.replica.journal.oplog
-        epoch = oplog.epoch_at(standing.index)
+        epoch = oplog.epoch_at(status.index)
         return ReplicaView(
             peers.address_of(node),
-            "Primary" if node == peers.primary else _role(standing.is_reader, True),
+            "Primary" if node == peers.primary else _role(status.is_reader, True),
             is_self=False,
             connected=True,
-            member=not standing.is_reader,
-            index=standing.index,
-            lag=self.member.standings.lags[node] if self._node_state.is_elected else None,
+            member=not status.is_reader,
+            index=status.index,
+            lag=self.member.statuses.lags[node] if self._node_state.is_elected else None,
             heard=peers.clock.seconds() - peers.connections[node].heard,
             epoch=None if epoch is None else epoch.number,
-            plugins=standing.plugins,
+            plugins=status.plugins,
         )
 
     def _why_not_following(self) -> str | None:
@@ -83,20 +85,20 @@ class SharedLogStatus(SetStatus):
             return self._engine_trouble() or "this node is behind the engine"
         return None
 
-    def obstacle(self) -> Obstacle | None:
+    def why_unavailable(self) -> UnavailableReason | None:
         member = self.member
         reason = self.not_serving()
-        stale = None if reason is None else Obstacle(reason)
+        stale = None if reason is None else UnavailableReason(reason)
         if reason == self._engine_trouble():
-            # Only admins may see the error text of NATS or PostgreSQL, and ``away`` keeps that text
-            # separate from the public reason.
-            stale = member.engine_health.away
-        return self._readiness.obstacle(stale)
+            # Only admins may see the error text of NATS or PostgreSQL, and ``outage`` keeps that
+            # text separate from the public reason.
+            stale = member.engine_health.outage
+        return self._readiness.why_unavailable(stale)
 
     def behind(self) -> int | None:
         member = self.member
-        standing = member.standings.of_primary
-        return None if standing is None else max(0, standing.index - member.replica.last.index)
+        status = member.statuses.of_primary
+        return None if status is None else max(0, status.index - member.replica.last.index)
 
     def elections(self) -> Sequence[str]:
         return list(self.member.transitions)
@@ -121,7 +123,7 @@ class SharedLogStatus(SetStatus):
         self.member.hand_over(for_good=False)
 
     def step_down(self) -> Deferred[None]:
-        if self._node_state.is_elected and not self.member.standings.has_successor:
+        if self._node_state.is_elected and not self.member.statuses.has_successor:
             raise CommandError(b"no other node that may lead follows this one")
         return self.member.hand_over(for_good=False)
 

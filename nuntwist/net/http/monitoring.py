@@ -50,7 +50,7 @@ from nuntwist.net.http.responses import PLAIN_TEXT, Headers, raw_response, send_
 from nuntwist.net.proxy import FORWARDING, TrustedProxies
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.protocol.calls.results import LinksReport, SetView
+from nuntwist.protocol.calls.results import LinksReport, ReplicaSetView
 from nuntwist.scheduling.overload import BACKLOG_SECONDS, should_stop_inviting
 
 CONTENT_TYPE: Final = b"text/plain; version=0.0.4; charset=utf-8"
@@ -143,7 +143,7 @@ class Monitoring(Resource):
             return 200, b"ok\n", headers
         if reason := self.why_not_ready():
             return 503, f"not ready: {reason}\n".encode(), headers
-        obstacle = self.replica_set().obstacle()
+        obstacle = self.replica_set().why_unavailable()
         if obstacle is not None and not obstacle.is_ready:
             return 503, f"not ready: {obstacle.reason}\n".encode(), headers
         is_reader = _role(self.replica_set().view()) == "Reader"
@@ -242,7 +242,7 @@ class Monitoring(Resource):
         yield "unread_connections", "Connections with unread input.", postponed_reads(self.reactor)
         yield "backlog_connections", "Unread connections, after 0.5 s without catching up.", backlog
 
-    def _gauges(self, view: SetView) -> Iterator[tuple[str, str, float]]:
+    def _gauges(self, view: ReplicaSetView) -> Iterator[tuple[str, str, float]]:
         """Yield the name, help text and value of each gauge without labels."""
         pipeline = self.pipeline
         catalogue = self.catalogue
@@ -291,7 +291,7 @@ class Monitoring(Resource):
 
         text = "1 while the accounts server of nun-db serve does not respond."
         yield "accounts_failing", text, counters.accounts_failing
-        takes_writes = self.replica_set().obstacle() is None
+        takes_writes = self.replica_set().why_unavailable() is None
         yield "takes_writes", "1 while this node accepts writes.", takes_writes
         yield "is_primary", "1 while this node is the primary.", _role(view) == "Primary"
         yield "is_reader", "1 while this node is a reader, without a vote.", _role(view) == "Reader"
@@ -351,7 +351,7 @@ def merged_metrics(by_worker: Mapping[int, Iterable[Metric]]) -> bytes:
     return generate_latest(merged)
 
 
-def _role(view: SetView) -> str | None:
+def _role(view: ReplicaSetView) -> str | None:
     return next((replica.role for replica in view.replicas if replica.is_self), None)
 
 

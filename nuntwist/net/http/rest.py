@@ -187,7 +187,7 @@ class RestApi:
             return
         try:
             content: Any = request.content
-            if len(content.getvalue()) > (longest := self._pipeline.limits.line):
+            if len(content.getvalue()) > (longest := self._pipeline.limits.max_message_bytes):
                 channel: Any = request.channel
                 channel.site.policy.report("oversized", peer, "raise NUN_MAX_LINE")
                 raise Problem.of(ErrorKind.TOO_LARGE, f"a body may have at most {longest} bytes")
@@ -208,7 +208,7 @@ class RestApi:
         request.notifyFinish().addBoth(self._finished, exchange)
         exchange.start(login, call)
         if self._is_stopping:
-            self._pipeline.connections.finish(exchange.session)
+            self._pipeline.session_manager.finish(exchange.session)
 
     def _finished(self, result: object, exchange: HttpExchange) -> None:
         del self._open[exchange]
@@ -221,7 +221,7 @@ class RestApi:
         """
         self._is_stopping = True
         sessions = [exchange.session for exchange in self._open]
-        return Deferred.fromCoroutine(self._pipeline.connections.finish_all(sessions))
+        return Deferred.fromCoroutine(self._pipeline.session_manager.finish_all(sessions))
 
 
 def _translate(request: Request, registry: Registry) -> tuple[str, Call]:

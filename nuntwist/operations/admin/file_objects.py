@@ -30,7 +30,7 @@ _Result = TypeVar("_Result")
 
 
 @dataclass(eq=False)
-class Objects:
+class FileStoreAdmin:
     """The admin's operations on the file store."""
 
     catalogue: Catalogue

@@ -13,7 +13,7 @@ from nuntwist.operations.common import shown, standing_of
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.requests import SessionFilter
 from nuntwist.protocol.calls.results import SessionList, SessionReport
-from nuntwist.sessions.lifecycle import Connections
+from nuntwist.sessions.lifecycle import SessionManager
 from nuntwist.sessions.session import Session
 
 NAMED_WATCHES: Final = 3
@@ -24,16 +24,16 @@ DISCONNECTED: Final = b"disconnected by an admin"
 class Sessions:
     """Assigns an id to each client session, so that an admin can list and close sessions."""
 
-    def __init__(self, connections: Connections, info: NodeInfo, clock: IClock) -> None:
-        self._connections = connections
+    def __init__(self, session_manager: SessionManager, info: NodeInfo, clock: IClock) -> None:
+        self._session_manager = session_manager
         self._clock = clock
         # Each process starts its ids at a different number. Otherwise an admin who has just
         # reconnected to another process could close the wrong session with an old id.
         self._ids = count((crc32(f"{info.address} {info.process_id}".encode()) >> 12 << 32) + 1)
         # The id of each session, and when it connected; the oldest session comes first.
         self._open: dict[Session, tuple[int, float]] = {}
-        connections.opened_listeners.append(self._opened)
-        connections.closed_listeners.append(self._closed)
+        session_manager.opened_listeners.append(self._opened)
+        session_manager.closed_listeners.append(self._closed)
 
     def _opened(self, session: Session) -> None:
         self._open[session] = next(self._ids), self._clock.wall()
@@ -60,7 +60,7 @@ class Sessions:
         )
         if session is None:
             raise CommandError(b"there is no such session here", ErrorKind.NOT_FOUND)
-        self._connections.revoke(session, DISCONNECTED)
+        self._session_manager.revoke(session, DISCONNECTED)
 
 
 def _matches(session: Session, wanted: SessionFilter) -> bool:

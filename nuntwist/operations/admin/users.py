@@ -71,7 +71,7 @@ class Users:
         if not is_there and (name in RESERVED_NAMES or database.value(SIGNING_KEYS) is None):
             raise CommandError(NO_SUCH_USER + shorten(name), ErrorKind.NOT_FOUND)
         for key in (USER_PREFIX + name, PERMISSION_PREFIX + name):
-            self.writer.decide(database, key, None)
+            self.writer.write_unchecked(database, key, None)
         if not is_there:
             self._sign_out(database, name)
 
@@ -108,7 +108,7 @@ class Users:
         def change(stored: bytes) -> None:
             if user is not None and database.user_token(user) is None:
                 raise CommandError(NO_SUCH_USER + shorten(user), ErrorKind.NOT_FOUND)
-            self.writer.decide(database, key, stored)
+            self.writer.write_unchecked(database, key, stored)
             if option == b"close":
                 self._sign_out(database, user or b"")
 
@@ -125,7 +125,7 @@ class Users:
 
         def change(stored_keys: bytes | None) -> None:
             refuse_if_dropped(self.catalogue, database)
-            self.writer.decide(database, SIGNING_KEYS, stored_keys)
+            self.writer.write_unchecked(database, SIGNING_KEYS, stored_keys)
             if option == b"close":
                 self._sign_out(database, SIGNED)
 
@@ -153,7 +153,9 @@ class Users:
     def _sign_out(self, database: StoredDatabase, user: bytes) -> None:
         """Close the sessions of a user on all nodes. If the name is empty, close the sessions that
         have logged in with the database's own token."""
-        self.writer.decide(database, SIGNED_OUT_PREFIX + user, b"%d" % self.writer.clock.wall())
+        self.writer.write_unchecked(
+            database, SIGNED_OUT_PREFIX + user, b"%d" % self.writer.clock.wall()
+        )
 
 
 def _refuse_option(word: bytes, option: bytes) -> None:

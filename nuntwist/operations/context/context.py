@@ -373,5 +373,5 @@ class Context(ReadContext):
             self._written_bytes -= len(earlier.value or b"")
         if len(self._staged.writes) > MAX_WRITES:
             self._exceed(f"write {MAX_WRITES:,} keys")
-        if self._written_bytes > self._reads.limits.line and not self._is_command:
-            self._exceed(f"write {self._reads.limits.line:,} bytes")
+        if self._written_bytes > self._reads.limits.max_message_bytes and not self._is_command:
+            self._exceed(f"write {self._reads.limits.max_message_bytes:,} bytes")

@@ -14,7 +14,7 @@ from nuntwist.client.generated_keys import NewKeys
 from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.settings import Status
 from nuntwist.client.state import Subscription
-from nuntwist.client.waiting import GiveUp
+from nuntwist.client.waiting import AbortCall
 
 CHUNK_TIMEOUT: Final = partial(Timeout, "the file store has not responded in time")
 
@@ -71,7 +71,7 @@ def encode_params(request: PendingRequest) -> bytes:
     return json.encode(request.params)
 
 
-def timeout_of(request: PendingRequest) -> GiveUp:
+def timeout_of(request: PendingRequest) -> AbortCall:
     """Return the function that creates the error for a request that has timed out."""
     error = Timeout if request.kind is RequestKind.READ else WriteTimeout
     return partial(error, "the call got no response in time")

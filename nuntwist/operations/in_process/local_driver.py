@@ -17,7 +17,7 @@ from nuntwist.client.errors import Closed, Invalid, error_of
 from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import PendingRequest, Reply
 from nuntwist.client.values import Body
-from nuntwist.client.waiting import GiveUp, Start, wait_for
+from nuntwist.client.waiting import AbortCall, Start, wait_for
 from nuntwist.errors import NOT_RUNNING, CommandError, Error, naming_key
 from nuntwist.operations.in_process.local_backend import (
     CHUNK_TIMEOUT,
@@ -172,12 +172,12 @@ class LocalDriver(LocalBackend):
 
     # -- the client's interface for running requests --------------------------------------------
 
-    def submit(self, request: PendingRequest) -> GiveUp:
+    def submit(self, request: PendingRequest) -> AbortCall:
         """Run a request after all earlier ones, and pass its outcome to its ``reply``."""
         self._track(self._respond(request), request.reply)
         return timeout_of(request)
 
-    def transfer(self, request: ChunkRequest, reply: Reply) -> GiveUp:
+    def transfer(self, request: ChunkRequest, reply: Reply) -> AbortCall:
         """Store or read a chunk of a file, and pass the outcome to ``reply``."""
         self._track(self.move_chunk(request), reply)
         return CHUNK_TIMEOUT

@@ -238,7 +238,9 @@ class Writer:
         if refusal is not None or plan.rules is None or not plan.rules.has_requirements:
             return refusal
         now = self.clock.wall()
-        return rule_checks.unmet_requirement(author, database, writes, plan, now, self.limits.line)
+        return rule_checks.unmet_requirement(
+            author, database, writes, plan, now, self.limits.max_message_bytes
+        )
 
     def _apply_all(self, database: StoredDatabase, plan: WritePlan) -> None:
         """Apply the planned changes, and update the fields that count the changed keys."""
@@ -284,7 +286,7 @@ class Writer:
         # Merges and increments take time in proportion to the old values, so limit their total
         # size.
         plan.read += 0 if kind.replaces else len(held or b"")
-        if plan.read > self.limits.line:
+        if plan.read > self.limits.max_message_bytes:
             raise CommandError(
                 b"the values to merge into are too long", ErrorKind.TOO_LARGE, limit="NUN_MAX_LINE"
             )
@@ -324,7 +326,7 @@ class Writer:
         plan.changes[key] = PlannedChange(key, old, value, version, lifetime, write)
         return None
 
-    def decide(
+    def write_unchecked(
         self, database: StoredDatabase, key: bytes, value: bytes | None, version: int = -1
     ) -> None:
         """Write or remove a key as the node itself, bypassing rights, rules, validators and quota.
@@ -484,8 +486,8 @@ class Writer:
 
     def check_size(self, value: bytes | None) -> None:
         """Raise CommandError if a value is too long to be sent to a client."""
-        if value is not None and len(value) > self.limits.line:
-            text = b"value too long: the limit is %d bytes" % self.limits.line
+        if value is not None and len(value) > self.limits.max_message_bytes:
+            text = b"value too long: the limit is %d bytes" % self.limits.max_message_bytes
             raise CommandError(text, ErrorKind.TOO_LARGE, limit="NUN_MAX_LINE")
 
     def check_room(self, author: Author, size: int) -> None:
@@ -502,7 +504,7 @@ class Writer:
         # Measure the changes only near the memory limit. Far from it, they fit even if every key
         # and value has the maximum length.
         if memory.room < memory.reserved + len(changes) * 3 * (
-            self.limits.line + INTERNAL_KEY_MEMORY
+            self.limits.max_message_bytes + INTERNAL_KEY_MEMORY
         ):
             more = _growth(database, changes)
             is_for_visitor = author.principal.is_visitor or bool(author.charged_address)
@@ -571,7 +573,7 @@ class Writer:
 
     def _apply(self, database: StoredDatabase, change: PlannedChange) -> None:
         if change.key == TOKEN_KEY and (proof_key := proof_key_to_save(database)):
-            self.decide(database, ANONYMOUS_KEY, proof_key)
+            self.write_unchecked(database, ANONYMOUS_KEY, proof_key)
         site = None if database.links is None or change.key[:1] == b"$" else self.sites.of(database)
         if site is None:
             self._store(database, change)

@@ -153,7 +153,7 @@ class FirstRules(ServicePart):
     def why_not_ready(self) -> str | None:
         if self._has_database.called:
             return None
-        obstacle = self._service.node.replica_set.obstacle()
+        obstacle = self._service.node.replica_set.why_unavailable()
         return "the database has no rules yet" if obstacle is None else obstacle.reason
 
     def _continue_start(self) -> None:
@@ -168,7 +168,7 @@ class FirstRules(ServicePart):
             if journal.committed >= self._first_rules_index or not is_primary:
                 self._start_timer.stopService()
                 self._has_database.callback(None)
-        elif is_primary and replica_set.obstacle() is None:
+        elif is_primary and replica_set.why_unavailable() is None:
             self._store_first_rules()
 
     def _lacks_first_rules(self) -> bool:

@@ -83,5 +83,5 @@ def run_relayed(
     local.session.identity.select(node.catalogue.by_name.get(database or b""))
     local.session.set_concerns(concern, linearizable)
     local.send(Call(name, arguments, "relayed"))
-    node.pipeline.connections.finish(local.session)
+    node.pipeline.session_manager.finish(local.session)
     return local.outcome

@@ -92,7 +92,7 @@ FORCE = b"force"
 MERGE = b"merge"
 
 
-class Keeps(Enum):
+class RestoreExclusions(Enum):
     """What a restore leaves unchanged in an existing database."""
 
     NOTHING = auto()
@@ -109,22 +109,22 @@ class Mode(NamedTuple):
     """
 
     action: bytes
-    keeps: Keeps
+    exclusions: RestoreExclusions
     keeps_rules: bool = False
 
 
 MODES = {
-    NEW: Mode(NEW, Keeps.NOTHING),
-    FORCE: Mode(FORCE, Keeps.NOTHING),
-    b"force-data": Mode(FORCE, Keeps.CREDENTIALS),
-    MERGE: Mode(MERGE, Keeps.TOKEN),
-    b"merge-all": Mode(MERGE, Keeps.NOTHING),
-    b"merge-data": Mode(MERGE, Keeps.CREDENTIALS),
-    b"missing": Mode(MERGE, Keeps.ALL_KEYS),
-    b"force-keep-rules": Mode(FORCE, Keeps.NOTHING, keeps_rules=True),
-    b"force-data-keep-rules": Mode(FORCE, Keeps.CREDENTIALS, keeps_rules=True),
-    b"merge-all-keep-rules": Mode(MERGE, Keeps.NOTHING, keeps_rules=True),
-    b"merge-data-keep-rules": Mode(MERGE, Keeps.CREDENTIALS, keeps_rules=True),
+    NEW: Mode(NEW, RestoreExclusions.NOTHING),
+    FORCE: Mode(FORCE, RestoreExclusions.NOTHING),
+    b"force-data": Mode(FORCE, RestoreExclusions.CREDENTIALS),
+    MERGE: Mode(MERGE, RestoreExclusions.TOKEN),
+    b"merge-all": Mode(MERGE, RestoreExclusions.NOTHING),
+    b"merge-data": Mode(MERGE, RestoreExclusions.CREDENTIALS),
+    b"missing": Mode(MERGE, RestoreExclusions.ALL_KEYS),
+    b"force-keep-rules": Mode(FORCE, RestoreExclusions.NOTHING, keeps_rules=True),
+    b"force-data-keep-rules": Mode(FORCE, RestoreExclusions.CREDENTIALS, keeps_rules=True),
+    b"merge-all-keep-rules": Mode(MERGE, RestoreExclusions.NOTHING, keeps_rules=True),
+    b"merge-data-keep-rules": Mode(MERGE, RestoreExclusions.CREDENTIALS, keeps_rules=True),
 }
 """The modes of ``restore-begin``. A node refuses a mode that it does not know, so an older release
 cannot ignore an option of a newer CLI."""
@@ -194,7 +194,7 @@ class Restore:
         self._catalogue = catalogue
         self._take_if_due = take_if_due
         self._mode = MODES[mode].action
-        self._keeps = MODES[mode].keeps
+        self._exclusions = MODES[mode].exclusions
         self._keeps_rules = MODES[mode].keeps_rules
         self.left_out = LeftOut()
         self.objects: dict[tuple[bytes, str], int] = {}
@@ -314,7 +314,7 @@ class Restore:
         if not self._is_wanted(database.name):
             return None
         there = self._catalogue.by_name.get(database.name)
-        if self._keeps is Keeps.ALL_KEYS:
+        if self._exclusions is RestoreExclusions.ALL_KEYS:
             if there is None:
                 text = b"no database to merge into: " + shorten(database.name)
                 raise CommandError(text, ErrorKind.NOT_FOUND)
@@ -347,7 +347,7 @@ class Restore:
         if self._catalogue.by_id.get(database.number) is not database:
             raise CommandError(b"the database was dropped meanwhile")
         _refuse_linked(database)
-        if self._keeps is Keeps.ALL_KEYS:
+        if self._exclusions is RestoreExclusions.ALL_KEYS:
             for entry in entries:
                 self._set_if_missing(database, entry)
             return
@@ -419,14 +419,16 @@ class Restore:
     def _merge(self, database: StoredDatabase, entry: LogEntry) -> None:
         key = entry[KEY]
         version = entry[VERSION]
-        if self._keeps is Keeps.CREDENTIALS and is_credential(key):
+        if self._exclusions is RestoreExclusions.CREDENTIALS and is_credential(key):
             self.left_out.add_credential(database, key, entry[VALUE])
             return
         if key == RULES_KEY and self._keeps_rules and database.rules is not None:
             if entry[VALUE] != database.value(RULES_KEY):
                 self.left_out.rules.add(database.name.decode())
             return
-        if key == ANONYMOUS_KEY or (key == TOKEN_KEY and self._keeps is Keeps.TOKEN):
+        if key == ANONYMOUS_KEY or (
+            key == TOKEN_KEY and self._exclusions is RestoreExclusions.TOKEN
+        ):
             return
         if key == TOKEN_KEY and (proof_key := proof_key_to_save(database)):
             self._state.change(database, SET, ANONYMOUS_KEY, proof_key)
@@ -520,7 +522,7 @@ class Restore:
             if self._lifetimes:
                 await self._scheduler.work(self._set_lifetimes())
             self._check_conflicts()
-            if self._mode == FORCE and self._keeps is Keeps.CREDENTIALS:
+            if self._mode == FORCE and self._exclusions is RestoreExclusions.CREDENTIALS:
                 await self._scheduler.work(self._keep_credentials(self.left_out))
                 await self._logged()
                 # Copy the credentials again, this time without yielding. A credential may have been

@@ -52,7 +52,7 @@ async def clean_log(
     """
     # First remove the segments that existing snapshots cover. That needs neither free disk space
     # nor a majority, and may free the space that the later steps need.
-    freed = await journal.log.covered(snapshots.covered(), 0)
+    freed = await journal.log.trim(snapshots.trimmable_index(), 0)
     try:
         last = await journal.oplog.rotate()
     except StorageUnavailable as error:
@@ -60,9 +60,9 @@ async def clean_log(
     await wait_until_visible(journal, scheduler, last)
     await snapshots.take_for_client([admin], whole=False)
     # Remove the log up to the snapshot of $admin, because recovery reads no earlier entry.
-    # `Snapshotter.covered` could give a lower log index, if a database was skipped as unchanged and
-    # has been written since.
-    freed += await journal.log.covered(admin.saved_index, 0)
+    # `Snapshotter.trimmable_index` could give a lower log index, if a database was skipped as
+    # unchanged and has been written since.
+    freed += await journal.log.trim(admin.saved_index, 0)
     if journal.oplog.first <= last:
         raise CommandError(_INCOMPLETE, ErrorKind.UNAVAILABLE)
     return freed

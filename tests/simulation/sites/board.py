@@ -150,7 +150,9 @@ def _entries(database: StoredDatabase, key: str) -> list[CrdtEntry]:
 def _add_rules(primary: SimulatedNode) -> None:
     database = database_of(primary)
     assert database is not None
-    primary.node.writer.decide(database, RULES_KEY, stored_form((text_of(database) or "") + RULES))
+    primary.node.writer.write_unchecked(
+        database, RULES_KEY, stored_form((text_of(database) or "") + RULES)
+    )
 
 
 def _call_both(

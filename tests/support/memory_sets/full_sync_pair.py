@@ -28,7 +28,7 @@ from nuntwist.cluster.full_sync.receiver import SyncReceiver
 from nuntwist.cluster.full_sync.sender import FLOW_LIMIT, SyncSender
 from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.cluster.full_sync.state_swap import StateSwap
-from nuntwist.cluster.log import SetLog
+from nuntwist.cluster.log import ReplicaSetLog
 from nuntwist.cluster.peers.frames import FrameReader, PeerMessage, encode
 from nuntwist.interfaces import IOplog
 from nuntwist.server.replicas import installer_of, replica_of
@@ -68,7 +68,7 @@ def trim(node: MemoryNode) -> None:
     node.node.snapshots.take_changed().addBoth(done.append)
     node.settle()
     assert done == [None]
-    node.node.pipeline.journal.log.covered(node.node.snapshots.covered(), 0)
+    node.node.pipeline.journal.log.trim(node.node.snapshots.trimmable_index(), 0)
 
 
 def small_pieces(monkeypatch: pytest.MonkeyPatch, flow_limit: int = FLOW_LIMIT) -> None:
@@ -86,7 +86,7 @@ def swap_of(node: MemoryNode) -> StateSwap:
         one.journal,
         pipeline.scheduler,
         pipeline.batches,
-        pipeline.connections,
+        pipeline.session_manager,
         one.foreign_stamps,
         one.access,
         one.indexes,
@@ -143,7 +143,7 @@ class FullSyncPair:
             self.clock,
             lambda node: None,
         )
-        assert isinstance(node.pipeline.journal.log, SetLog)
+        assert isinstance(node.pipeline.journal.log, ReplicaSetLog)
         node.pipeline.journal.log.sync_sender = self.sender
         self.primary.oplog.written = self._written
         self.start()

@@ -51,7 +51,7 @@ class LoneVoter(Voter):
         peers = BullyPeers(
             1, ReplicaSetOptions("node-1:3014", **options), HeapClock(), membership, Mock()
         )
-        peers.number = EPOCH.number
+        peers.epoch_number = EPOCH.number
         peers.hellos = {2: hello(), 3: hello()}
         peers.connections = MagicMock(get=lambda node: None)
         peers.send = lambda node, message: self._outbox.append((node, message))

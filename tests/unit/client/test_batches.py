@@ -12,7 +12,7 @@ from nuntwist import client
 from nuntwist.base.limits import Limits, Quota
 from nuntwist.client.calls.batches import submit_batch
 from nuntwist.client.requests import MAX_IN_FLIGHT, PendingRequest, RequestKind
-from nuntwist.client.waiting import GiveUp
+from nuntwist.client.waiting import AbortCall
 from nuntwist.plugins import ProposedWrite, Refused
 from nuntwist.protocol.calls.results import LoggedIn
 from nuntwist.testing import MemoryNode
@@ -54,7 +54,7 @@ def methods(db: MemoryDatabase) -> Counter[str]:
     return Counter(json.decode(message)["method"] for message in db.driver.sent)
 
 
-def begin(db: MemoryDatabase, values: dict[str, Any], outcomes: list[Any]) -> GiveUp:
+def begin(db: MemoryDatabase, values: dict[str, Any], outcomes: list[Any]) -> AbortCall:
     batch = [{"key": key, "value": Raw(json.encode(value))} for key, value in values.items()]
     return submit_batch(db.driver.backend, batch, outcomes.append)
 

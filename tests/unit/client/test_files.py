@@ -239,7 +239,7 @@ def test_a_cancelled_deferred_gives_its_ticket_back(node: MemoryNode) -> None:
     db = InProcessDatabase("board", lambda: node.node.local_requests, node.clock)
     upload = db.upload("photo", CONTENT)
     cancel_once = cache(lambda: node.clock.callLater(0, upload.cancel))
-    node.node.state.feed.of_keys.append((b"$$file_", lambda *_: cancel_once()))
+    node.node.state.entry_listeners.of_keys.append((b"$$file_", lambda *_: cancel_once()))
     failures: list[Any] = []
     upload.addErrback(failures.append)
     node.settle()

@@ -12,7 +12,7 @@ from msgspec import Raw
 
 from nuntwist import client
 from nuntwist.client.requests import MAX_IN_FLIGHT, PendingRequest, RequestKind
-from nuntwist.client.waiting import GiveUp
+from nuntwist.client.waiting import AbortCall
 from tests.support.memory_nodes.memory_client import MemoryDatabase
 from tests.support.memory_nodes.rules import site_with_functions, token_of
 
@@ -65,7 +65,7 @@ class Visitor(MemoryDatabase):
         self.site.set({"messages/a/1": "hello"})
         super().__init__(self.site.node, "d", token=token_of("ann"), **settings)
 
-    def begin(self, key: str) -> GiveUp:
+    def begin(self, key: str) -> AbortCall:
         params = {"key": key, "value": Raw(b"true")}
         request = PendingRequest("set", params, RequestKind.WRITE, lambda _: None)
         return self.driver.connection.submit(request)

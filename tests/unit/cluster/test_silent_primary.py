@@ -199,4 +199,4 @@ def test_a_secondary_does_not_wait_for_a_connected_primary_that_has_stepped_down
         for majority in (3, 4, 5):
             nodes.network.cut |= {(minority, majority), (majority, minority)}
     nodes.until(lambda: 1 not in nodes.primaries())
-    assert nodes.until(lambda: nodes.nodes[2].node.replica_set.obstacle()) < 2.0
+    assert nodes.until(lambda: nodes.nodes[2].node.replica_set.why_unavailable()) < 2.0

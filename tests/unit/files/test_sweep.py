@@ -196,7 +196,9 @@ def test_a_primary_that_is_cut_off_deletes_nothing_and_its_successor_does() -> N
     nodes.run(1)
     primary.node.files.store.append(b"d", "a" * 32, 0, b"data", 4)
     # Cut the primary off at the moment when it gives the orphan a record.
-    primary.node.state.feed.of_keys.append((b"$$file_a", lambda *_: nodes.isolate(first)))
+    primary.node.state.entry_listeners.of_keys.append(
+        (b"$$file_a", lambda *_: nodes.isolate(first))
+    )
     purge(primary)
     nodes.run(20)
     assert objects(primary)

@@ -221,7 +221,7 @@ def test_a_resumed_sync_skips_no_keys_after_its_sender_was_restored_from_an_old_
 
 
 def test_a_start_message_over_the_size_limit_of_a_line_is_still_delivered() -> None:
-    world, main, ship = pair(limits=Limits(line=2_000))
+    world, main, ship = pair(limits=Limits(max_message_bytes=2_000))
     site = main.node.node.links.parts.sites.of(main.database)
     assert site is not None
     for number in range(1_500):

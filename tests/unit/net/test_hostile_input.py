@@ -49,7 +49,7 @@ class Besieged:
     """A node with some data, a well-behaved client, and a record of its initial state."""
 
     def __init__(self) -> None:
-        self.node = MemoryNode(limits=Limits(line=LIMIT))
+        self.node = MemoryNode(limits=Limits(max_message_bytes=LIMIT))
         self.node.site.body_limit = 4 * LIMIT
         self.node.admin(
             "create-db d t", "use-db d t", "set k v", "set-safe n 3 1", "create-user ana s"

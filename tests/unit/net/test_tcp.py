@@ -14,7 +14,7 @@ LIMIT = 1_000
 
 @pytest.fixture
 def node() -> MemoryNode:
-    node = MemoryNode(limits=Limits(line=LIMIT, keys_at_once=50))
+    node = MemoryNode(limits=Limits(max_message_bytes=LIMIT, keys_at_once=50))
     node.admin("create-db d t").close()
     return node
 

@@ -43,7 +43,8 @@ def logged() -> Iterator[list[LogEvent]]:
 @pytest.fixture
 def node() -> MemoryNode:
     node = MemoryNode(
-        limits=Limits(line=10_000), policy=PolicySettings(handshake=HANDSHAKE, command=COMMAND)
+        limits=Limits(max_message_bytes=10_000),
+        policy=PolicySettings(handshake=HANDSHAKE, command=COMMAND),
     )
     node.admin("create-db d t").close()
     return node

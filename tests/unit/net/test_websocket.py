@@ -22,7 +22,7 @@ UPGRADE = (
 
 @pytest.fixture
 def node() -> MemoryNode:
-    node = MemoryNode(limits=Limits(line=10_000))
+    node = MemoryNode(limits=Limits(max_message_bytes=10_000))
     node.admin("create-db d t").close()
     return node
 

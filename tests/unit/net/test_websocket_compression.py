@@ -33,7 +33,7 @@ LONG = "é and more " * 300
 
 @pytest.fixture
 def node() -> MemoryNode:
-    node = MemoryNode(limits=Limits(line=LINE))
+    node = MemoryNode(limits=Limits(max_message_bytes=LINE))
     node.admin("create-db d t").close()
     return node
 

@@ -56,7 +56,7 @@ def close(code: int, reason: bytes = b"") -> bytes:
 
 @pytest.fixture
 def node() -> MemoryNode:
-    node = MemoryNode(limits=Limits(line=LIMIT))
+    node = MemoryNode(limits=Limits(max_message_bytes=LIMIT))
     node.admin("create-db d t").close()
     return node
 

@@ -282,11 +282,11 @@ def test_a_slow_reader_gets_only_the_current_window(node: MemoryNode) -> None:
         node.node.catalogue.by_name[b"board"].watchers[top.encode()].values(),
     )
     for client in session:
-        node.node.pipeline.connections.set_paused(client, True)
+        node.node.pipeline.session_manager.set_paused(client, True)
     for number in range(50):
         writer.call("set", key=f"q/{number}", value={"votes": number})
     for client in session:
-        node.node.pipeline.connections.set_paused(client, False)
+        node.node.pipeline.session_manager.set_paused(client, False)
     node.settle()
     assert [key for key, _ in windows.shown(top)] == ["q/49", "q/48", "q/47"]
     (message,) = windows.messages[count:]

@@ -365,7 +365,7 @@ def send_unread(page: PageConnection, *calls: tuple[str, dict]) -> None:
 def test_changes_queued_before_a_token_expired_are_not_sent_after_a_login() -> None:
     site = Site(BOARDS)
     site.set({MEMBER: True})
-    expires = site.node.node.access.clock.wall() + 3
+    expires = site.node.node.revoker.clock.wall() + 3
     bob = site.node.page("d", signed(sub="bob", permissions=None, exp=expires))
     bob.call("watch", patterns=[BOARD + "*"])
     bob.protocol.pauseProducing()

@@ -152,7 +152,7 @@ def test_a_large_write_reaches_its_own_watch_before_the_response(node: MemoryNod
 def test_a_slow_reader_gets_its_written_key_and_the_response_first(
     node: MemoryNode,
 ) -> None:
-    page, set_paused = watching(node, "*"), node.node.pipeline.connections.set_paused
+    page, set_paused = watching(node, "*"), node.node.pipeline.session_manager.set_paused
     set_paused(page.protocol.session, True)
     write(node, *[f"set other{n} {'x' * 30_000}" for n in range(10)])
     set_paused(page.protocol.session, False)

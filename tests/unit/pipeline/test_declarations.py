@@ -78,12 +78,16 @@ def prepare_files(primary: Node, name: str, operation: str) -> None:
     """Add the rules that an upload needs, or the file that a URL needs."""
     database = primary.catalogue.by_name[name.encode()]
     if operation == "upload":
-        primary.writer.decide(database, RULES_KEY, stored_form(f'keys."{KEY}".file = {{}}'))
+        primary.writer.write_unchecked(
+            database, RULES_KEY, stored_form(f'keys."{KEY}".file = {{}}')
+        )
     elif operation == "file_url":
         file_id = "0" * 32
         record = FileRecord("photo", size=1, type="image/png", name="a", created=0)
-        primary.writer.decide(database, record_key(file_id), record.encode())
-        primary.writer.decide(database, b"photo", b'{"file":{"id":"%b"}}' % file_id.encode())
+        primary.writer.write_unchecked(database, record_key(file_id), record.encode())
+        primary.writer.write_unchecked(
+            database, b"photo", b'{"file":{"id":"%b"}}' % file_id.encode()
+        )
 
 
 @cache

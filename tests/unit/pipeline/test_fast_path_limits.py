@@ -29,7 +29,7 @@ GROWING_VALUE = [("a", "x"), ("a", "x" * 10_000)]
 
 ENFORCED = {
     # The transports enforce this limit for the fast paths: a value is shorter than its request.
-    "line": [LimitCase(1_000, GROWING_VALUE)],
+    "max_message_bytes": [LimitCase(1_000, GROWING_VALUE)],
     "key": [LimitCase(16, [("k" * 16, 1), ("k" * 17, 1)])],
     "quota": [LimitCase(Quota(keys=5), NEW_KEYS), LimitCase(Quota(size=1_000), GROWING_VALUE)],
     "memory": [LimitCase(8_000, NEW_KEYS), LimitCase(8_000, GROWING_VALUE)],

@@ -216,7 +216,7 @@ def test_an_ephemeral_key_is_kept_while_its_client_may_be_queued_for_admission(
     scheduler = node.node.pipeline.scheduler
     for _ in range(waiting):
         scheduler.admit("10.0.1.1", lambda: busy.clock.spend(10 * MS))
-    node.node.pipeline.connections.disconnect(page.protocol.session)
+    node.node.pipeline.session_manager.disconnect(page.protocol.session)
     run(busy.clock, 8.0, [])
     database = node.node.catalogue.by_name[b"d"]
     assert database.value(b"here") == (value and value.encode())

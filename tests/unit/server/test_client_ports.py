@@ -86,7 +86,7 @@ def test_a_running_request_is_answered_before_a_crowd_is_closed(
         if closed is session:
             open_at_the_end.append(len(node.frames.clients))
 
-    node.node.pipeline.connections.closed_listeners.append(note_end)
+    node.node.pipeline.session_manager.closed_listeners.append(note_end)
     stop(node, ports)
     assert crowd[-1].transport.producerState == "paused"
     session.input.unblock(Reason.CALL)

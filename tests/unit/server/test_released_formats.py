@@ -12,7 +12,13 @@ from pathlib import Path
 import pytest
 
 from nuntwist.base.limits import Limits
-from nuntwist.cluster.hard_state import FILE_NAME, HardState, NodeIdentity, RestoredData, Ties
+from nuntwist.cluster.hard_state import (
+    FILE_NAME,
+    ExternalBindings,
+    HardState,
+    NodeIdentity,
+    RestoredData,
+)
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.flushed_index import FLUSHED, read_flushed
 from nuntwist.testing import MemoryNode
@@ -86,7 +92,9 @@ def test_the_hard_state_of_a_release_is_read() -> None:
     files.contents[FILE_NAME] = bytearray((FORMATS / "2.4.0" / FILE_NAME).read_bytes())
     assert NodeIdentity(files, random.Random(1)).hard_state == HardState(
         unsettled=True,
-        original=Ties(frozenset({7}), frozenset({"s3://bucket/production"}), frozenset({"site"})),
+        original=ExternalBindings(
+            frozenset({7}), frozenset({"s3://bucket/production"}), frozenset({"site"})
+        ),
         prefix="s3://bucket/staging",
         restored_from=RestoredData(
             epoch_number=3, index=45, time=1_798_910_000_000, set_id=7, members=3

@@ -6,7 +6,7 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.sessions.eviction import ADMIN, TOKEN, VISITOR, Holder, victims
+from nuntwist.sessions.eviction import ADMIN, TOKEN, VISITOR, MemoryOwner, victims
 from nuntwist.sessions.input import Reason
 from nuntwist.testing import Connection, MemoryNode, client_frame
 from tests.support.memory_nodes.busy_node import call, visitor_at
@@ -17,12 +17,12 @@ RULES = '[keys."cards/{id}"]\nlist = "anyone"'
 
 def test_victims_are_chosen_by_rank_then_address_then_user_then_size() -> None:
     connections = {
-        "admin": (Holder(ADMIN, "a"), 9_000),
-        "token": (Holder(TOKEN, "a"), 8_000),
-        "large": (Holder(VISITOR, "b", "x"), 540),
-        "other user": (Holder(VISITOR, "c", "y"), 350),
-        "small": (Holder(VISITOR, "c", "z"), 200),
-        "less small": (Holder(VISITOR, "c", "z"), 250),
+        "admin": (MemoryOwner(ADMIN, "a"), 9_000),
+        "token": (MemoryOwner(TOKEN, "a"), 8_000),
+        "large": (MemoryOwner(VISITOR, "b", "x"), 540),
+        "other user": (MemoryOwner(VISITOR, "c", "y"), 350),
+        "small": (MemoryOwner(VISITOR, "c", "z"), 200),
+        "less small": (MemoryOwner(VISITOR, "c", "z"), 250),
     }
     sizes = {name: size for name, (_, size) in connections.items()}
     total = sum(sizes.values())

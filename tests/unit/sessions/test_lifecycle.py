@@ -7,7 +7,7 @@ import pytest
 from nuntwist.protocol.classic.encoding import LINES
 from nuntwist.sessions.identity import SessionIdentity
 from nuntwist.sessions.input import Reason
-from nuntwist.sessions.lifecycle import Connections
+from nuntwist.sessions.lifecycle import SessionManager
 from nuntwist.sessions.session import GONE, SIGNED_OUT, Session
 from nuntwist.testing import MemoryNode
 
@@ -44,7 +44,7 @@ class One:
         self.node = MemoryNode()
         self.node.admin("create-db d t", "use-db d t", "set k v").close()
         self.pipeline = self.node.node.pipeline
-        self.connections: Connections = self.pipeline.connections
+        self.connections: SessionManager = self.pipeline.session_manager
         self.connection = Connection()
         self.session = Session(self.connection, LINES, SessionIdentity("somewhere"))
         self.connections.connect(self.session)

@@ -278,7 +278,7 @@ ENDS: dict[str, Callable[[Rooms, PageConnection], object]] = {
 @pytest.mark.parametrize("cause", ENDS)
 def test_an_awaited_right_ends_with_the_session_the_login_and_the_database(cause: str) -> None:
     site = Rooms()
-    expires = site.node.node.access.clock.wall() + 3
+    expires = site.node.node.revoker.clock.wall() + 3
     ann = site.node.page("d", signed(sub="ann", permissions=None, exp=expires))
     ann.call("watch", **ROOM_A)
     assert site.subscriptions.total > 0
@@ -348,6 +348,6 @@ def test_a_full_sync_disconnects_a_visitor_who_would_miss_the_notice(is_held: bo
         admin.call("set", key=IN_A, value=1)
         pipeline.batches.replace_state(lambda: lambda: 0)
     else:
-        pipeline.connections.end_watches(ann.protocol.session.identity.database)
+        pipeline.session_manager.end_watches(ann.protocol.session.identity.database)
     nodes.run(0.1)
     assert (heard(ann), ann.closed) == ([], True)

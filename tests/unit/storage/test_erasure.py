@@ -160,7 +160,9 @@ def test_each_node_of_a_replica_set_is_cleaned_and_restarts_without_a_full_sync(
     for node in nodes.nodes.values():
         node.crash()
     nodes.start(*nodes.nodes)
-    nodes.until(lambda: all(node.node.replica_set.obstacle() is None for node in nodes.running()))
+    nodes.until(
+        lambda: all(node.node.replica_set.why_unavailable() is None for node in nodes.running())
+    )
     nodes.admin(SECONDARY, "use-db d t", "increment other")
     nodes.until(nodes.is_equal)
     for node in nodes.running():

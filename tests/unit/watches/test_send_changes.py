@@ -330,7 +330,7 @@ def response_of(data: dict[str, Any], query: dict[str, Any]) -> Any:
 def test_a_slow_reader_of_a_busy_pattern_and_window_still_gets_positions(hall: Hall) -> None:
     page = hall.page(patterns=["big/*"])
     call(page, "watch", query=TOP)
-    client, connections = page.protocol.session, hall.node.node.pipeline.connections
+    client, connections = page.protocol.session, hall.node.node.pipeline.session_manager
     write = client.write
 
     def fill_the_link(data: bytes) -> None:

@@ -73,7 +73,7 @@ class Primary:
     def epoch_number(self) -> int | None:
         """The epoch whose log this node replicates; None before :meth:`begin` and after
         :meth:`end`."""
-        return None if self.changes is None else self._peers.number
+        return None if self.changes is None else self._peers.epoch_number
 
     @property
     def streams(self) -> dict[int, LogSender]:
@@ -97,7 +97,7 @@ class Primary:
         if peers.failed is not None:
             return
         try:
-            epoch = Epoch(peers.number, self._voter.rng.getrandbits(64))
+            epoch = Epoch(peers.epoch_number, self._voter.rng.getrandbits(64))
             # A worker process serves clients only after it has applied a committed entry, so an
             # empty log needs a first entry.
             needs_entry = peers.is_followed and not replica.last.index
@@ -119,7 +119,7 @@ class Primary:
         self._warn_without_majority()
         self.committed = 0
         self.changes = MemberChanges(membership, self._begins, replica.configure)
-        self.count()
+        self.advance_commit_index()
         for node, progress in tuple(peers.progress.items()):
             if progress.summary is not None:
                 self._begin_stream(node, progress.summary)
@@ -221,7 +221,7 @@ class Primary:
             return
         send = partial(peers.send, node)
         lacks = partial(self._lacks, node)
-        stream = LogSender(self._voter.oplog, peers.number, send, lacks, peers.clock)
+        stream = LogSender(self._voter.oplog, peers.epoch_number, send, lacks, peers.clock)
         progress.stream = stream
         progress.summary = None
         # Set the commit index before the stream starts, so that its first message carries it.
@@ -253,15 +253,15 @@ class Primary:
 
     def _acknowledged(self, node: int, reply: AppendReply) -> None:
         stream = self._peers.progress[node].stream
-        if stream is not None and reply.epoch_number == self._peers.number:
+        if stream is not None and reply.epoch_number == self._peers.epoch_number:
             stream.acknowledged(reply)
             self.replication_time += (stream.took * 1000.0 - self.replication_time) * 0.1
             if (events := self._voter.events) is not None:
                 events.log_acknowledged(node, reply.epoch_number, stream.answered)
             self._tell_recovered(node)
-            self.count()
+            self.advance_commit_index()
 
-    def count(self) -> None:
+    def advance_commit_index(self) -> None:
         """Compute the commit index, and announce it if it has advanced."""
         if self.changes is None:
             return
@@ -286,7 +286,7 @@ class Primary:
         self._end_stream(progress)
         progress.summary = None
         progress.incomplete = False
-        self.count()
+        self.advance_commit_index()
 
     def hello_received(self, node: int, hello: Hello) -> None:
         """Decide whether a node's log is complete, by comparing its ``Hello`` with what it has
@@ -306,12 +306,12 @@ class Primary:
                 last=hello.position.index,
                 had=had.index,
             )
-            self._peers.send(node, LogShortened(self._peers.number, had))
+            self._peers.send(node, LogShortened(self._peers.epoch_number, had))
         # Check now, because a node that has caught up already sends no further acknowledgement.
         self._tell_recovered(node)
-        self.count()
+        self.advance_commit_index()
 
     def _tell_recovered(self, node: int) -> None:
         progress = self._peers.progress[node]
         if progress.incomplete and progress.has_caught_up:
-            self._peers.send(node, LogRecovered(self._peers.number))
+            self._peers.send(node, LogRecovered(self._peers.epoch_number))

@@ -39,7 +39,7 @@ class Secondary:
     :ivar full_sync: receives the primary's whole state when the log cannot be continued.
     :ivar integrity: tracks whether the local log has all entries that this node has acknowledged.
     :ivar promised: the highest commit index that the primary has sent.
-    :ivar trouble: why the local log rejects the records of the primary; None if it accepts them.
+    :ivar log_error: why the local log rejects the records of the primary; None if it accepts them.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class Secondary:
         self._follow_at = _NEVER
         self.stream: LogReceiver | None = None
         self.promised = 0
-        self.trouble: str | None = None
+        self.log_error: str | None = None
         self.integrity = integrity = LogIntegrity(voter.identity, replica, voter.save)
         if not peers.options.is_reader:
             integrity.check_log()
@@ -68,7 +68,7 @@ class Secondary:
         self._follow_at = -_NEVER
         self.full_sync.end()
         if self._peers.has_won_election:
-            self.trouble = None
+            self.log_error = None
 
     def disconnected(self, node: int) -> None:
         """A node is disconnected. If it is the primary, the next connection gets a new stream."""
@@ -85,14 +85,14 @@ class Secondary:
         peers = self._peers
         if peers.clock.seconds() >= self._follow_at and peers.primary in peers.connected:
             self._follow_at = _NEVER
-            self.full_sync.follow(peers.number)
+            self.full_sync.follow(peers.epoch_number)
             if not self.full_sync.is_wanted:
-                self.stream = LogReceiver(self._replica, peers.number, peers.send_to_primary)
+                self.stream = LogReceiver(self._replica, peers.epoch_number, peers.send_to_primary)
                 self.stream.begin()
 
     def refusal(self) -> str | None:
         """Why the local log rejects new entries; None if it accepts them."""
-        return self._voter.oplog.refusal if self._peers.primary is None else self.trouble
+        return self._voter.oplog.refusal if self._peers.primary is None else self.log_error
 
     def order_full_sync(self) -> None:
         """Request a full sync, because an operator has run the command ``full-sync``."""
@@ -110,7 +110,7 @@ class Secondary:
         self._voter.updated()
 
     def _received(self, node: int, message: PeerMessage) -> None:
-        if (node, message.epoch_number) != (self._peers.primary, self._peers.number):
+        if (node, message.epoch_number) != (self._peers.primary, self._peers.epoch_number):
             return
         if (events := self._voter.events) is not None:
             events.log_received(node, message.epoch_number)
@@ -142,8 +142,8 @@ class Secondary:
         # of its own epoch.
         if stream.in_sync and 0 < message.committed <= self._replica.journal.visible:
             self._caught_up()
-        if self.trouble is not None and stream.in_sync:
-            self.trouble = None
+        if self.log_error is not None and stream.in_sync:
+            self.log_error = None
             _logger.info("this node follows its primary again")
 
     def _truncate(self, message: Truncate) -> None:
@@ -159,19 +159,19 @@ class Secondary:
         except NeedsFullSync as error:
             self._request_full_sync(message.index, str(error))
         except (CorruptData, ValueError) as error:
-            self.trouble = str(error)
+            self.log_error = str(error)
             self._pause(_NEVER)
             _logger.critical(
                 "this node has stopped following its primary, and keeps its data, which may have"
                 " writes that the primary lacks. Save them with nun-db backup on this node. Only"
                 " then stop it, move its data directory away and start it again: {why}",
-                why=self.trouble,
+                why=self.log_error,
             )
         self.integrity.mark_truncated()
 
     def _refused(self, why: str) -> None:
         may_recover = self._voter.oplog.failed is None
-        if may_recover and self.trouble is None:
+        if may_recover and self.log_error is None:
             _logger.error(
                 "the log refuses the writes of the primary; this node tries again every"
                 " {seconds:g} s, and needs no restart. If the disk is full or has failed, free"
@@ -179,5 +179,5 @@ class Secondary:
                 seconds=RETRY_SECONDS,
                 why=why,
             )
-        self.trouble = why
+        self.log_error = why
         self._pause(RETRY_SECONDS if may_recover else _NEVER)

@@ -78,7 +78,9 @@ def test_only_the_admin_writes_while_the_rules_are_unreadable() -> None:
     site = Site("[keys.a]")
     site.back_end.call("set", key="a", value=1, ttl_ms=1_000)
     database = site.node.node.catalogue.by_name[b"d"]
-    site.node.node.writer.decide(database, RULES_KEY, parser.stored_form("[of_the_future]"))
+    site.node.node.writer.write_unchecked(
+        database, RULES_KEY, parser.stored_form("[of_the_future]")
+    )
     assert site.back_end.call("set", key="a", value=2)["data"]["kind"] == "unavailable"
     assert site.back_end.call("remove", key="a")["data"]["kind"] == "unavailable"
     assert site.value("a") == 1

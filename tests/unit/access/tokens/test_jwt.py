@@ -405,7 +405,7 @@ def test_a_long_lived_token_stays_valid_until_its_expiry(node: MemoryNode) -> No
 
 def test_a_jump_of_the_wall_clock_expires_a_token_within_a_minute(node: MemoryNode) -> None:
     client = using(node, signed(exp=NOW + 86_400))
-    node.node.access.clock = SkewedClock(node.clock, lambda: 90_000)
+    node.node.revoker.clock = SkewedClock(node.clock, lambda: 90_000)
     node.clock.advance(60)
     assert client.received() == "token-expired d\n"
 

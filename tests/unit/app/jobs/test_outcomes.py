@@ -32,10 +32,10 @@ class Store:
         self.clock = Mock(wall=lambda: NOW / 1000)
         self.calls = Mock()
         self.outcomes = Outcomes(self, self.calls, Mock(node_id=1))
-        self.decide(self, b"$$job_1", stored.encode(b"{}"))
+        self.write_unchecked(self, b"$$job_1", stored.encode(b"{}"))
         (self.entry,) = self.jobs.values()
 
-    def decide(self, database: object, key: bytes, value: bytes | None) -> None:
+    def write_unchecked(self, database: object, key: bytes, value: bytes | None) -> None:
         self.jobs[key] = {KEY: key, VALUE: value}
 
     def headers(self) -> list[Header]:

@@ -40,7 +40,7 @@ class Response(NamedTuple):
 def site(tmp_path: Path) -> Iterator[Site]:
     with nothing_fails():
         store = FolderStore(str(tmp_path))
-        yield Site(RULES, MemoryNode(file_store=store, limits=Limits(line=1000)))
+        yield Site(RULES, MemoryNode(file_store=store, limits=Limits(max_message_bytes=1000)))
 
 
 def send(
@@ -333,8 +333,10 @@ def test_a_secondary_that_lags_waits_briefly() -> None:
     url = f"/v1/files/d/{file_id}/a?expires={expires}&signature={signature}"
     primary.node.files.store.append(b"d", file_id, 0, b"abc", 3)
     record = FileRecord("f/1", 3, "text/plain", "a", 0)
-    primary.node.writer.decide(database, record_key(file_id), record.encode())
-    primary.node.writer.decide(database, b"f/1", json.dumps({"file": {"id": file_id}}).encode())
+    primary.node.writer.write_unchecked(database, record_key(file_id), record.encode())
+    primary.node.writer.write_unchecked(
+        database, b"f/1", json.dumps({"file": {"id": file_id}}).encode()
+    )
     client = begin_get(secondary, url, "Range: bytes=1-")
     assert client.transport.value() == b""
     nodes.run(1)

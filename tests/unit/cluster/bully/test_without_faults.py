@@ -440,7 +440,7 @@ def test_a_full_sync_completes_despite_a_forced_election(
         node = set_.nodes[place].node
         node.snapshots.take_changed()
         set_.run(1.0)
-        node.pipeline.journal.log.covered(node.snapshots.covered(), 0)
+        node.pipeline.journal.log.trim(node.snapshots.trimmable_index(), 0)
         set_.run(1.0)
         assert node.oplog.first > 100
     for place in (1, 2):

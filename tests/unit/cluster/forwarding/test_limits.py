@@ -120,7 +120,7 @@ def hostile_message(rng: random.Random) -> bytes:
 def test_a_secondary_responds_to_hostile_writes_as_the_primary_does(is_json: bool) -> None:
     received = []
     for place in (1, 2):
-        nodes = formed(MemorySet(limits=Limits(line=600, key=40, quota=Quota(5, 900))))
+        nodes = formed(MemorySet(limits=Limits(max_message_bytes=600, key=40, quota=Quota(5, 900))))
         nodes.nodes[1].admin("use-db d t", "set-permissions all rwix k*,n*")
         nodes.run(0.1)
         rng, client = random.Random(1), nodes.nodes[place].tcp()

@@ -79,7 +79,7 @@ def test_a_write_is_acknowledged_only_when_the_engine_has_stored_it() -> None:
     nodes.until(lambda: request.responses[3:] == [OK])
     nodes.run(5.0)
     # The outage of the engine has not caused a change of primary.
-    assert [node.shared.peers.number for node in nodes.running()] == [1, 1]
+    assert [node.shared.peers.epoch_number for node in nodes.running()] == [1, 1]
 
 
 def test_a_value_larger_than_an_engine_entry_is_split_across_entries() -> None:
@@ -215,7 +215,7 @@ def test_nodes_that_cannot_reach_each_other_claim_only_a_limited_number_of_epoch
     nodes = formed()
     nodes.network.cut |= {(1, 2), (2, 1)}
     nodes.run(120.0)
-    assert 2 < nodes.nodes[1].shared.peers.number < 40
+    assert 2 < nodes.nodes[1].shared.peers.epoch_number < 40
     nodes.network.heal()
     nodes.until(nodes.is_formed)
 

@@ -199,7 +199,7 @@ def test_a_client_that_does_not_read_raises_the_pending_output_metric() -> None:
     watcher, writer = node.tcp(), node.tcp()
     watcher.send("use-db d t\nwatch k")
     writer.send("use-db d t")
-    node.node.pipeline.connections.set_paused(watcher.protocol.session, True)
+    node.node.pipeline.session_manager.set_paused(watcher.protocol.session, True)
     writer.send("set k " + "x" * 1000)
     assert 1000 < figures_of(node)["nuntwist_output_pending_bytes"] < 3000
 

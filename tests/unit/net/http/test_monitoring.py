@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 
-from nuntwist.commit.replica_set import Obstacle
+from nuntwist.commit.replica_set import UnavailableReason
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.http.monitoring import ELSEWHERE
 from nuntwist.net.http.server import HttpSite
@@ -184,7 +184,7 @@ def test_monitoring_requests_are_not_counted_as_clients() -> None:
 
 def test_a_node_that_stops_is_not_ready() -> None:
     node = MemoryNode()
-    node.node.replica_set.impose(Obstacle("this node is stopping"))
+    node.node.replica_set.impose(UnavailableReason("this node is stopping"))
     assert ask(node, "/readyz")[::2] == (503, "not ready: this node is stopping\n")
     assert ask(node, "/readyz", method="HEAD")[0] == 503
     assert ask(node, "/healthz")[0] == 200
@@ -219,7 +219,7 @@ def test_a_node_is_not_ready_before_it_has_a_full_sync(monkeypatch: pytest.Monke
         node = set_.nodes[place].node
         node.snapshots.take_changed()
         set_.run(1.0)
-        node.pipeline.journal.log.covered(node.snapshots.covered(), 0)
+        node.pipeline.journal.log.trim(node.snapshots.trimmable_index(), 0)
         set_.run(1.0)
         set_.network.delays[place, 3] = (0.1, 0.2)
     set_.start(3)

@@ -18,7 +18,7 @@ LIMIT = 2_000
 
 @pytest.fixture
 def node() -> MemoryNode:
-    node = MemoryNode(limits=Limits(line=1_000))
+    node = MemoryNode(limits=Limits(max_message_bytes=1_000))
     node.admin("create-db d t").close()
     node.site.body_limit = LIMIT
     return node

@@ -107,7 +107,7 @@ def test_the_rate_of_a_function_is_a_limit_and_its_own_refusal_is_not() -> None:
     ],
 )
 def test_oversized_requests(send: Callable[[MemoryNode], object], advice: str) -> None:
-    node = MemoryNode(limits=Limits(line=1_000))
+    node = MemoryNode(limits=Limits(max_message_bytes=1_000))
     with capturedLogs() as events:
         send(node)
         send(node)

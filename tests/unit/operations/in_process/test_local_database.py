@@ -45,7 +45,7 @@ def test_requests_run_in_order_on_any_member(on_primary: bool) -> None:
     filtered = result(clock, db.request("get", pattern="*", where={"absent": 1}))["entries"]
     assert filtered == []
     assert [(one["key"], one["value"]) for one in listed] == [("n", 3), ("t", "1")]
-    assert node.node.pipeline.connections.own == {}
+    assert node.node.pipeline.session_manager.own == {}
 
 
 def test_wrong_requests_fail_with_their_kind() -> None:
@@ -144,7 +144,7 @@ def test_the_number_of_pending_requests_is_limited(monkeypatch: pytest.MonkeyPat
     assert kind_of(node.clock, third) == "rate_limited"
     with pytest.raises(CancelledError):
         result(node.clock, second)
-    assert node.node.pipeline.connections.own == {}
+    assert node.node.pipeline.session_manager.own == {}
     assert result(node.clock, db.increment("n")) == 3
 
 

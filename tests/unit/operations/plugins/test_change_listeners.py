@@ -124,7 +124,7 @@ def test_stopping_the_node_cancels_a_running_listener() -> None:
     node.admin("use-db d tok", "set a 1")
     node.clock.advance(5)
     assert (len(cancelled), listener.taken()) == (1, [EMPTY])
-    assert (node.node.pipeline.connections.own, node.node.counters.plugin_errors) == ({}, 0)
+    assert (node.node.pipeline.session_manager.own, node.node.counters.plugin_errors) == ({}, 0)
 
 
 def test_a_listener_never_sees_a_write_that_a_failover_rolls_back() -> None:

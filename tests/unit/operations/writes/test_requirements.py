@@ -197,7 +197,7 @@ def test_count_sees_the_whole_transaction() -> None:
 def test_a_transaction_decodes_each_value_once_and_within_a_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    node = MemoryNode(limits=Limits(line=2_000))
+    node = MemoryNode(limits=Limits(max_message_bytes=2_000))
     site = site_with("get(new) != null and after(new) != null", node=node)
     site.set({"b/1": "x" * 1_200, "b/2": "x" * 1_200})
     ann, decoded = site.visitor("ann"), list[bytes]()

@@ -101,7 +101,7 @@ def test_the_node_itself_can_write_when_the_memory_is_full() -> None:
     node, page = start()
     catalogue = node.node.catalogue
     catalogue.memory.room = 0
-    node.node.writer.decide(catalogue.by_name[b"d"], b"a", b"1")
+    node.node.writer.write_unchecked(catalogue.by_name[b"d"], b"a", b"1")
     assert page.call("get", key="a")["value"] == 1
 
 

@@ -149,10 +149,10 @@ def test_oplog_clean_keeps_the_entries_that_no_snapshot_covers() -> None:
     node = written(files, 20)
     admin, client = node.admin(), using(node)
     snapshot(node)
-    covered = node.node.snapshots.covered()
+    covered = node.node.snapshots.trimmable_index()
     for number in range(60):
         client.send(f"set later{number} v")
-    assert node.node.snapshots.covered() == covered
+    assert node.node.snapshots.trimmable_index() == covered
     admin.ask("oplog-clean 1")
     assert node.oplog.first <= covered + 1
     assert state(start(killed(files))) == state(node)

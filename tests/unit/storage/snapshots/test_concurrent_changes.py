@@ -129,7 +129,7 @@ def test_a_new_database_does_not_keep_the_earlier_log_from_being_trimmed() -> No
     node = MemoryNode()
     node.admin("create-db d t", "use-db d t", *(f"set k{n} v" for n in range(50)))
     node.admin("snapshot false $admin")
-    covered = node.node.snapshots.covered()
+    covered = node.node.snapshots.trimmable_index()
     assert covered == node.oplog.last.index
     node.admin("create-db e t")
-    assert node.node.snapshots.covered() == covered
+    assert node.node.snapshots.trimmable_index() == covered

@@ -366,7 +366,7 @@ def test_a_snapshot_that_succeeds_in_a_failed_round_is_not_repeated(storage: Rec
     assert admin.received() == "error storage unavailable: no medium \n"
     # The round stopped before the other databases and $admin, so the log cannot be trimmed.
     assert sorted(storage.held) == [1]
-    assert node.node.snapshots.covered() < 1
+    assert node.node.snapshots.trimmable_index() < 1
     storage.taken()
     assert take(node, "snapshot false $admin") == "ok \n"
     *others, last = (number for number, *_ in storage.taken()[0])
@@ -393,7 +393,7 @@ def test_databases_created_and_dropped_during_a_round_are_correct_after_a_restar
     assert admin.received() == "ok \n"
     assert storage.held[0].databases == ((1, b"d"), (2, b"e"), (3, b"f"))
     # The log must be kept from the start of that round.
-    covered = node.node.snapshots.covered()
+    covered = node.node.snapshots.trimmable_index()
     assert covered <= storage.held[0].index < oplog.last.index
     storage.waiting = None
     for _ in range(2):

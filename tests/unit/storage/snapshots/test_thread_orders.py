@@ -77,7 +77,7 @@ class World:
         while self.threads.waiting:
             self.do(0)
         assert admin.received() == "ok \n"
-        assert self.node.node.snapshots.covered() == self.oplog.last.index
+        assert self.node.node.snapshots.trimmable_index() == self.oplog.last.index
         self.do("kill")
         while self.threads.waiting:
             self.do(0)

@@ -57,15 +57,15 @@ def test_a_secondary_has_caught_up_when_all_committed_entries_are_visible(
 
 @pytest.mark.parametrize(("primary", "trouble"), [(1, None), (3, "full")])
 def test_a_change_of_primary_ends_the_stream_and_the_full_sync(
-    primary: int, trouble: str | None
+    primary: int, log_error: str | None
 ) -> None:
     voter, secondary = following()
     voter.deliver(2, Append(4, END, 3, b""))
-    secondary.trouble = "full"
+    secondary.log_error = "full"
     secondary.full_sync.reset_mock()
     voter.peers.primary = primary
     secondary.primary_changed()
-    assert (secondary.stream, secondary.promised, secondary.refusal()) == (None, 0, trouble)
+    assert (secondary.stream, secondary.promised, secondary.refusal()) == (None, 0, log_error)
     secondary.full_sync.end.assert_called_once_with()
 
 
@@ -129,7 +129,7 @@ def test_committed_entries_are_truncated_only_without_a_quorum(
     with capturedLogs() as events:
         voter.deliver(2, Truncate(4, index))
     assert replica.reset.called is resets
-    assert (secondary.stream is None, bool(secondary.trouble), bool(events)) == (stops,) * 3
+    assert (secondary.stream is None, bool(secondary.log_error), bool(events)) == (stops,) * 3
 
 
 def test_a_truncation_that_the_state_cannot_follow_needs_a_full_sync() -> None:

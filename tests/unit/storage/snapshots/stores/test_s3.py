@@ -334,7 +334,7 @@ def test_the_log_can_be_trimmed_while_s3_is_unreachable(place: Place, requests: 
     node.admin("create-db d t", "use-db d t", "set k v")
     requests.refused["PUT part"] = 20
     assert "there is no connection" in node.admin().ask("snapshot false $admin")
-    assert node.node.snapshots.covered() > 1
+    assert node.node.snapshots.trimmable_index() > 1
     requests.refused.clear()
     # The data has not changed, but the round still uploads because the bucket is behind.
     node.node.snapshots.take_changed()

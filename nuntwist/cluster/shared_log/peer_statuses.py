@@ -9,7 +9,7 @@ from nuntwist.cluster.peers.table import Peers
 from nuntwist.commit.journal import Journal
 
 
-class Standing(PeerMessage):
+class PeerStatus(PeerMessage, tag="Standing"):  # The tag names the message on the wire.
     """The status of a node. It is sent to all peers when it changes, and once per election timeout.
 
     :ivar epoch_number: the epoch in which the sender is primary; 0 if it is not the primary.
@@ -35,7 +35,7 @@ class Standing(PeerMessage):
     is_engine_slow: bool = False
 
 
-class Standings(dict[int, Standing]):
+class PeerStatuses(dict[int, PeerStatus]):
     """The latest status of each connected peer, by node id.
 
     :ivar own: the status that this node sent last.
@@ -47,7 +47,7 @@ class Standings(dict[int, Standing]):
         super().__init__()
         self._peers = peers
         self._journal = journal
-        self.own = Standing(
+        self.own = PeerStatus(
             epoch_number=0,
             index=0,
             may_lead=False,
@@ -62,20 +62,20 @@ class Standings(dict[int, Standing]):
     @property
     def has_successor(self) -> bool:
         """Whether a connected peer is able to become primary."""
-        return any(standing.may_lead for standing in self.values())
+        return any(status.may_lead for status in self.values())
 
     @property
-    def of_primary(self) -> Standing | None:
+    def of_primary(self) -> PeerStatus | None:
         """The status of the primary; None if no other node is known to be primary."""
         return self.get(self._peers.primary or 0)
 
-    def record(self, node: int, standing: Standing) -> None:
+    def record(self, node: int, status: PeerStatus) -> None:
         """Store a status that a peer has sent."""
-        self[node] = standing
-        self._peers.set_rule_settings(node, standing.rule_settings)
-        self.lags[node] = max(0, self._journal.committed - standing.index)
+        self[node] = status
+        self._peers.set_rule_settings(node, status.rule_settings)
+        self.lags[node] = max(0, self._journal.committed - status.index)
 
-    def forget(self, node: int) -> Standing | None:
+    def forget(self, node: int) -> PeerStatus | None:
         """Remove and return the status of a peer that has disconnected."""
         self.lags.pop(node, None)
         return self.pop(node, None)
@@ -99,7 +99,7 @@ class Standings(dict[int, Standing]):
         has_changed = (epoch, may_lead, resigned) != (own.epoch_number, own.may_lead, own.resigned)
         if force or has_changed or now >= self._sent_at + peers.options.timing.election_timeout:
             index = self._journal.committed
-            self.own = Standing(
+            self.own = PeerStatus(
                 epoch_number=epoch,
                 index=index,
                 may_lead=may_lead,
