@@ -116,16 +116,25 @@ class Pipeline:
         self.state = StateMachine(
             catalogue, journal, node_state, scheduler, batches, changes, self.session_manager
         )
-        self.idempotency = IdempotencyTable(
-            self.state, catalogue, journal, counters, clock, limits.rate_buckets
-        )
-        self.dispatcher = Dispatcher(
-            registry, journal, node_state, self.idempotency, counters, limits.max_message_bytes
-        )
-        long_responses = LongResponses(scheduler, delivery, journal, node_state)
-        self._blocking = BlockingCalls(self.dispatcher, batches, long_responses, journal, scheduler)
+        self._add_dispatch(registry, clock)
         self._until_timed = 1
         journal.oplog.progressed = self._log_progressed
+
+    def _add_dispatch(self, registry: Registry, clock: IClock) -> None:
+        """Build the parts that run a call, once, and wait for its result."""
+        journal = self.journal
+        counters = self.counters
+        self.idempotency = IdempotencyTable(
+            self.state, self.catalogue, journal, counters, clock, self.limits.rate_buckets
+        )
+        longest = self.limits.max_message_bytes
+        self.dispatcher = Dispatcher(
+            registry, journal, self.node_state, self.idempotency, counters, longest
+        )
+        long_responses = LongResponses(self.scheduler, self.delivery, journal, self.node_state)
+        self._blocking = BlockingCalls(
+            self.dispatcher, self.batches, long_responses, journal, self.scheduler
+        )
 
     def receive(
         self, session: Session, chunk: tuple[Requests, bool], is_admitted: bool = False
