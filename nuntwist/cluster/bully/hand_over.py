@@ -70,7 +70,8 @@ class HandOver:
             if found is not None and not found[1]:
                 voter.election.step_down(found[0])
             await deferLater(peers.clock, CHECK_SECONDS)
-        if self._node_state.is_elected:
+        # A node that has stopped meanwhile keeps its role, but has left the election.
+        if self._node_state.is_elected and peers.has_won_election:
             _, missing = primary.successor() or (0, voter.last.index)
             _logger.warn(
                 "no other node became primary within {seconds:g} s; the last {missing} entries"
