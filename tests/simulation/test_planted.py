@@ -251,8 +251,7 @@ def forward_twice(patch: Patch) -> None:
 
 def reveal_before_commit(patch: Patch) -> None:
     """Planted bug: clients see writes before a majority has them."""
-    never = property(lambda self: False, lambda self, on: None)
-    patch.setattr(Journal, "majority", never, raising=False)
+    patch.setattr(Journal, "require_majority", lambda self, is_required: None)
 
 
 def read_without_asking(patch: Patch) -> None:
