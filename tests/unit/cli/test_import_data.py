@@ -481,7 +481,9 @@ def test_the_proposed_templates_import_the_export(run: Run, net: Network) -> Non
 
 
 def test_imported_rules_are_checked_like_others(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nuntwist.cluster.log.SetLog.rule_settings", lambda _: {"old:3014": ()})
+    monkeypatch.setattr(
+        "nuntwist.cluster.log.ReplicaSetLog.rule_settings", lambda _: {"old:3014": ()}
+    )
     Path("export.json").write_text("{}")
     Path("rules.toml").write_text('[auth]\ngrowth = "off"\nbanned = "exists ban/{me}"')
     outcome = run(*BY_TEMPLATE, "-t", "t", "--rules", "rules.toml")

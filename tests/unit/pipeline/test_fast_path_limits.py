@@ -43,7 +43,7 @@ ENFORCED_ELSEWHERE = {
     "All paths share the delivery of responses and changes.": (
         "chunk_cache client_loan output_limit output_total resume_cache sends"
     ),
-    "It sets Journal.refusal, which turns off the writes of the fast paths.": "queued_writes",
+    "It causes backpressure, which turns off the writes of the fast paths.": "queued_writes",
     "Forwarded writes take the general path, also on the primary.": (
         "all_forward_bytes all_forwards forward_bytes forwards"
     ),

@@ -52,7 +52,7 @@ def test_a_transaction_has_a_bounded_number_of_distinct_keys() -> None:
 
 
 def test_merges_read_and_produce_values_of_bounded_size() -> None:
-    _, page = start(line=1_000)
+    _, page = start(max_message_bytes=1_000)
     for key in "ab":
         page.call("set", key=key, value={"x": "x" * 592})
     merges = [{"op": "merge", "key": key, "value": {}} for key in "ab"]
