@@ -1,5 +1,5 @@
-"""The examples of docs/operations/engines.md: moving data, and nginx in front of several replica
-sets."""
+"""Two runbooks of docs/operations/engine-runbooks.md: moving data, and nginx in front of several
+replica sets."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ from tests.support.servers.postgresql import PASSWORD as ENGINE_PASSWORD
 from tests.support.servers.postgresql import Postgres
 
 NGINX = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
-GUIDE = ROOT / "docs/operations/engines.md"
-START, COPY = blocks(GUIDE, "sh", "Moving data")
-MOVE_ONE = block(GUIDE, "sh", "Sharding across replica sets")
+RUNBOOKS = ROOT / "docs/operations/engine-runbooks.md"
+START, COPY = blocks(RUNBOOKS, "sh", "Moving data")
+MOVE_ONE = block(RUNBOOKS, "sh", "Sharding across replica sets")
 
 
 @pytest.fixture(scope="module")

@@ -93,9 +93,9 @@ SHAPES: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("name", SHAPES)
-def test_the_rules_of_the_guide_accept_the_tokens_of_each_provider(name: str) -> None:
-    guide = (Path(__file__).parents[4] / "docs/guide/sign-in.md").read_text()
-    (table,) = re.findall(rf"\[auth\.providers\.{name}\][^`]*", guide)
+def test_the_documented_rules_accept_the_tokens_of_each_provider(name: str) -> None:
+    page = (Path(__file__).parents[4] / "docs/reference/sign-in.md").read_text()
+    (table,) = re.findall(rf"\[auth\.providers\.{name}\][^`]*", page)
     site, claims = Scene(QA + table), SHAPES[name]
     key, algorithm = ("a", "ES256") if name == "supabase" else ("rsa", "RS256")
     keys = [jwk("rsa", use="enc", alg="RSA-OAEP", kid="e"), jwk(key, use="sig", alg=algorithm)]
