@@ -34,7 +34,7 @@ _FLOOD_SIZES: Final[dict[str, tuple[Any, ...]]] = {
     "connections": (1, 8, 50, 400),
     "repeats": (1, 4, 20, 200),
     "items": (10, 100, 1_000),
-    "size": (10, 2_000, 60_000, Limits().line - 8_192),
+    "size": (10, 2_000, 60_000, Limits().max_message_bytes - 8_192),
 }
 
 

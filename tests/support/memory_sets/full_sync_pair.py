@@ -88,7 +88,7 @@ def swap_of(node: MemoryNode) -> StateSwap:
         pipeline.batches,
         pipeline.session_manager,
         one.foreign_stamps,
-        one.access,
+        one.revoker,
         one.indexes,
     )
 

@@ -20,7 +20,7 @@ from tests.fuzz.stalls.wire.grammar import Grammar, Message
 
 HEAD: Final = MAX_HEAD - 700
 """The bytes that repeated content may take up in an HTTP request's line and headers."""
-LINE: Final = Limits().line - 200
+LINE: Final = Limits().max_message_bytes - 200
 BODY: Final = (8 << 20) - 1_000
 STREAM: Final = 1 << 20
 """The bytes to use for repeated content that the node does not limit, such as pipelined

@@ -169,7 +169,7 @@ def test_requirements_see_all_keys_of_the_call_as_removed(requirement: str, is_m
 
 def test_a_pattern_removal_stops_early_at_the_decoding_limit() -> None:
     site = Site(REQUIRING % "old != null")
-    site.set({f"a/{n}": "x" * (Limits().line * 2 // 5) for n in range(3)})
+    site.set({f"a/{n}": "x" * (Limits().max_message_bytes * 2 // 5) for n in range(3)})
     ann = site.visitor("ann")
     assert [outcome(ann.call("remove", pattern="a/*")) for _ in "12"] == [(2, True), (1, False)]
 

@@ -55,7 +55,7 @@ def test_a_secondary_has_caught_up_when_all_committed_entries_are_visible(
     assert (caught_up.called, secondary.promised) == (expected, committed)
 
 
-@pytest.mark.parametrize(("primary", "trouble"), [(1, None), (3, "full")])
+@pytest.mark.parametrize(("primary", "log_error"), [(1, None), (3, "full")])
 def test_a_change_of_primary_ends_the_stream_and_the_full_sync(
     primary: int, log_error: str | None
 ) -> None:
