@@ -112,6 +112,7 @@ class SlowRecounts:
     def __init__(self, node: SimulatedNode) -> None:
         self._scheduler, self._process = node.node.rules.scheduler, node.process
         self.call_later: Callable[..., Any] = self._scheduler.call_later
+        self.clock = self._scheduler.clock
 
     def work(self, steps: Iterator[object]) -> object:
         """Run the steps of a recount, with a pause before each."""

@@ -179,6 +179,7 @@ def test_jobs_that_block_in_libraries_cause_no_election(
         place = nodes.primary()
         primary = nodes.processes[place]
         primary.create("app")
+        nodes.wait_until_equal()
         epoch = nodes.state(place)["epoch"]
         with database(nodes.processes[place - 1]) as db:
             db.set("origin", services.origin)

@@ -76,7 +76,11 @@ class Tab:
         Raises:
             PageError: If the function throws.
         """
-        outcome = json.loads(self.driver.execute_async_script(_RUN, body, json.dumps(args)))
+        text = self.driver.execute_async_script(_RUN, body, json.dumps(args))
+        if text is None:
+            # Firefox reports in this way that a navigation has ended the script.
+            raise PageError("the page was left")
+        outcome = json.loads(text)
         if "error" in outcome:
             raise PageError(outcome["error"])
         return outcome.get("value")
