@@ -770,7 +770,8 @@ export class Database {
     const settings = this.#settings;
     let hasWaited = false;
     const settleIfAssumed = (status = this.status) => {
-      const { user } = session.connection;
+      // The connection knows the user of a login sooner, while the stored writes still load.
+      const { user } = this;
       // Only `Accounts` can tell which user its `getToken` has now.
       const isCurrent = !settings.getToken || hooksOf(settings)?.isCurrent(user);
       const isDue = status === "offline" ? isCurrent !== false : hasWaited && isCurrent;
@@ -826,8 +827,8 @@ export class Database {
       // delete the stored writes.
       session.assume(login);
       if (session.connection.ended) return;
-      settleIfAssumed();
       this.#setUser(login.user, login.roles);
+      settleIfAssumed();
     });
     return session;
   }

@@ -371,3 +371,18 @@ test("an application that is loaded in place of a page of the accounts server sa
   browser.open();
   assert.match(browser.errors.calls[0].arguments[0], /\/accounts\/login\/.*service worker/);
 });
+
+test("a first visit with slow storage is ready only when db.user is set", async (t) => {
+  const browser = new Browser(t);
+  // Only the stored writes are slow, which are loaded after the login.
+  globalThis.indexedDB = { open: (name) => (name === "nuntwist outbox" ? {} : assert.fail()) };
+  globalThis.IDBKeyRange = { bound() {} };
+  navigator.locks = { request: async (...given) => given.at(-1)({}) };
+  t.after(() => delete globalThis.indexedDB);
+  const accounts = new Accounts(SETTINGS);
+  t.after(() => accounts.db.close());
+  let userWhenReady;
+  accounts.db.ready.then(() => (userWhenReady = accounts.db.user));
+  await browser.wait(60);
+  assert.deepEqual([userWhenReady, accounts.state.status], ["guest", "guest"]);
+});
