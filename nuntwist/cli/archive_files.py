@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import secrets
 import shutil
 import stat
@@ -32,6 +33,8 @@ S3: Final = "s3://"
 _NO_CREDENTIALS: Final = "must not contain credentials: set NUN_S3_KEY_ID and NUN_S3_SECRET_KEY."
 INCOMPLETE: Final = ".incomplete"
 """The suffix of a backup that lacks something, and so must not replace an earlier one."""
+_PACKED: Final = re.compile(r"(\.(7z|age|asc|br|bz2|enc|gpg|gz|lz4|pgp|tar|tgz|xz|zip|zst))+\Z")
+"""The suffixes that programs for compression and encryption add to the name of a file."""
 Write = Callable[[bytes], object]
 
 
@@ -164,7 +167,8 @@ def archives_beside(name: str) -> Iterator[str]:
     """Yield the names of the other complete archives in the directory or S3 prefix of an archive.
     They are recognised by their first bytes, because a backup may have any name.
 
-    :raise CliError: if the directory or one of its files cannot be read.
+    :raise CliError: if the directory or one of its files cannot be read, or if a file is named
+        like a compressed or encrypted archive.
     """
     if name.startswith(S3):
         yield from _archives_in_s3(name)
@@ -177,8 +181,21 @@ def archives_beside(name: str) -> Iterator[str]:
         if other != path and os.path.isfile(other) and not other.endswith(".part"):
             with file_errors(other), open(other, "rb") as file:
                 start = file.read(len(MAGIC))
-            if start == MAGIC:
+            if _is_archive(other, start, name):
                 yield other
+
+
+def _is_archive(name: str, start: bytes, newest: str) -> bool:
+    """Whether a file with these first bytes is an archive. Raise CliError if it may contain one.
+
+    :param newest: the name of an archive beside it, whose suffix the others probably share.
+    """
+    if start == MAGIC:
+        return True
+    unpacked = _PACKED.sub("", name)
+    if unpacked != name and Path(unpacked).suffix in (Path(newest).suffix, ".nun"):
+        raise CliError(f"{shown(name)} may be a compressed or encrypted backup that needs them.")
+    return False
 
 
 @contextlib.contextmanager
@@ -219,8 +236,9 @@ def _archives_in_s3(name: str) -> Iterator[str]:
             for other in listing.get("Contents", ()):
                 if other["Key"] != key and other["Size"]:
                     response = client.get_object(Bucket=bucket, Key=other["Key"], Range=first_bytes)
-                    if response["Body"].read() == MAGIC:
-                        yield f"{S3}{bucket}/{other['Key']}"
+                    other_name = f"{S3}{bucket}/{other['Key']}"
+                    if _is_archive(other_name, response["Body"].read(), name):
+                        yield other_name
 
 
 @contextlib.contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import random
 import shutil
 from contextlib import ExitStack
@@ -91,6 +92,42 @@ def test_backups_share_objects_until_none_names_them(
     run(*A, "backup", "thursday")
     assert set(saved()) == {new}
     assert net.sent("files-read") == 2
+
+
+@pytest.mark.parametrize(
+    ("packed", "newest"),
+    [
+        ("monday.nun.gz", "tuesday.nun"),
+        ("monday.nun.zst.age", "tuesday.nun"),
+        ("monday.nun.gpg", "tuesday"),
+        ("monday.bak.xz", "tuesday.bak"),
+        ("monday.gz", "tuesday"),
+    ],
+)
+def test_a_compressed_or_encrypted_backup_keeps_its_objects(
+    run: Run, node: MemoryNode, fresh: MemoryNode, packed: str, newest: str
+) -> None:
+    attach(node, "photos/1", b"old")
+    run(*A, "backup", "monday")
+    Path(packed).write_bytes(gzip.compress(Path("monday").read_bytes()))
+    Path("monday").unlink()
+    attach(node, "photos/1", b"new")
+    assert f"{packed} may be a compressed or encrypted backup" in run(*A, "backup", newest).err
+    Path("monday").write_bytes(gzip.decompress(Path(packed).read_bytes()))
+    run(*B, "restore", "monday")
+    assert content(fresh, "photos/1") == b"old"
+
+
+@pytest.mark.parametrize("other", ["accounts.zip", "dpkg.status.1.gz", "night.nun.sha256"])
+def test_other_files_beside_a_backup_keep_no_objects(
+    run: Run, node: MemoryNode, other: str
+) -> None:
+    attach(node, "photos/1")
+    run(*A, "backup", "night.nun")
+    Path(other).write_text("This is not a backup.")
+    new = attach(node, "photos/1")
+    assert run(*A, "backup", "--force", "night.nun").err == ""
+    assert set(saved()) == {new}
 
 
 def test_a_missing_object_is_named_and_stops_a_restore(
