@@ -1,12 +1,12 @@
-"""Keeps a new node from taking the S3 prefix of a node that is running.
+"""Keeps a node from taking the S3 prefix of a node that is running.
 
 A node rewrites the object ``PREFIX/running`` with its id and random bytes, and deletes it when it
 stops. A new node watches that object before it downloads the snapshots. If the object changes,
 another node is running. If it stays the same, its writer has crashed. No clocks are compared.
 
 This is no lock: the conditional writes of the manifest still decide which node owns the prefix
-(:mod:`nuntwist.storage.snapshots.stores.s3`). So a node that has data looks at the object only
-while the prefix has no manifest.
+(:mod:`nuntwist.storage.snapshots.stores.s3`). So a node that has data watches the object only if
+another node has written it, such as a successor that started after its crash.
 """
 
 from __future__ import annotations

@@ -590,6 +590,19 @@ def test_the_successor_of_a_crashed_node_replaces_its_heartbeat(place: Place) ->
     assert place.objects.get(RUNNING)[0] != b"crashed"  # type: ignore[index]  # It exists.
 
 
+def test_a_crashed_node_does_not_return_beside_its_successor(place: Place) -> None:
+    files = SimulatedFiles()
+    take_round(place.opened(files), 5)
+    PrefixHeartbeat(place.objects, node_id=2).claim()
+    beats = count()
+    heartbeat = PrefixHeartbeat(
+        place.objects, lambda _: place.put(RUNNING, b"%016x %d" % (2, next(beats))), node_id=1
+    )
+    returned = BucketCopy(files, False, place.objects, place.objects, heartbeat=heartbeat)
+    with pytest.raises(StartError, match="Another node is running"):
+        returned.open(empty=False)
+
+
 @pytest.mark.parametrize("is_new", [True, False])
 def test_a_service_that_ignores_conditions_can_be_read_but_not_written(
     place: Place, service: StrictS3, is_new: bool
