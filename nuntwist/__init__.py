@@ -7,7 +7,7 @@ names are imported when they are first used, so that ``import nuntwist`` does no
 
 from importlib import import_module
 
-__version__ = "2.6.0"
+__version__ = "3.0.0"
 
 _MODULES = {
     "LocalDatabase": "nuntwist.plugin_arguments.local_database",
