@@ -110,3 +110,24 @@ def test_the_suspension_of_a_storage_is_read() -> None:
     files = MemoryFiles()
     files.contents[FILE_NAME] = bytearray((FORMATS / "2.5.0" / FILE_NAME).read_bytes())
     assert NodeIdentity(files, random.Random(1)).hard_state.suspended_at == 45
+
+
+def test_the_held_jobs_of_a_copy_are_read() -> None:
+    """Without these fields, a copy would run the jobs of its original."""
+    files = MemoryFiles()
+    files.contents[FILE_NAME] = bytearray((FORMATS / "3.0.0" / FILE_NAME).read_bytes())
+    hard_state = NodeIdentity(files, random.Random(1)).hard_state
+    assert hard_state == HardState(flushes=True, jobs_until=45, declared="copy")
+
+
+@pytest.mark.parametrize("is_torn", [False, True], ids=["padded", "torn"])
+def test_the_log_of_a_crashed_release_is_read_up_to_its_last_flush(is_torn: bool) -> None:
+    files = MemoryFiles()
+    written = filter(Path.is_file, (FORMATS / "3.0.0/disk/data").iterdir())
+    files.contents = {one.name: bytearray(one.read_bytes()) for one in written}
+    segment = files.contents["oplog-00000000000000000001.seg"]
+    assert segment.endswith(bytes(2048))
+    if is_torn:
+        # Only a later sector of the next write has reached the disk.
+        segment[-512:] = segment[512:1024]
+    assert state(start(files))[b"shop"][b"last"][0] == b"in-the-log"
