@@ -31,13 +31,14 @@ def set_room(nodes: QuietSet, room: int | None) -> None:
         node.disk.room = room
 
 
-def test_the_primary_stays_while_all_disks_are_full() -> None:
-    # With this seed, the secondaries report their full disks before the primary hands over.
-    nodes = formed(seed=2)
+@pytest.mark.parametrize(("seed", "primaries"), [(1, []), (2, [1]), (3, [1]), (4, [1]), (5, [])])
+def test_no_other_node_is_elected_while_all_disks_are_full(seed: int, primaries: list[int]) -> None:
+    """The primary stays, unless it steps down before the secondaries report their full disks."""
+    nodes = formed(seed=seed)
     set_room(nodes, 0)
     write(nodes, 1)
     nodes.run(5.0)
-    assert (nodes.epochs(), nodes.primaries()) == ([1, 1, 1], [1])
+    assert (nodes.epochs(), nodes.primaries()) == ([1, 1, 1], primaries)
     assert [write(nodes, place) for place in nodes.places] == [FULL] * 3
     set_room(nodes, None)
     nodes.run(2.0)

@@ -244,11 +244,9 @@ def test_a_secondary_whose_disk_is_full_is_not_ready() -> None:
     disk.room = 0
     set_.ask(primary, "use-db d t", "set k 1")
     set_.run(0.3)
-    reported = not_ready(set_.nodes[secondary])
-    assert reported in (
-        "this node cannot write its log",
-        "this node is not in sync with its primary",
-    )
+    assert not_ready(set_.nodes[secondary]) == "this node cannot write its log"
+    set_.run(0.7)
+    assert not_ready(set_.nodes[secondary]) == "this node is not in sync with its primary"
     disk.room = None
     set_.run(3.0)
     assert not_ready(set_.nodes[secondary]) is None
