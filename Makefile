@@ -1,5 +1,5 @@
 # Two commands matter: `make run` starts a node, `make test` checks the project.
-# Needed: make and Python 3.11 or later with its venv module; the rest is installed into .venv.
+# Needed: make and Python 3.15 or later with its venv module; the rest is installed into .venv.
 
 PYTHON ?= python3
 VENV ?= .venv
@@ -201,7 +201,7 @@ format: $(VENV)/.test-installed
 UPGRADE ?= --upgrade
 pins: $(VENV)/.python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check uv
-	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --all-extras $(UPGRADE) \
+	$(BIN)/uv pip compile --quiet --universal --python-version 3.15 --all-extras $(UPGRADE) \
 		--no-annotate --custom-compile-command "make pins" --output-file constraints.txt pyproject.toml
 
 clean:
@@ -212,7 +212,7 @@ clean:
 # The project is installed in editable mode (-e), so it is reinstalled only after a change of
 # pyproject.toml or the pins. The stamp files record what is installed.
 $(VENV)/.python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or later is needed: make PYTHON=python3.12 ...")'
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15) and "Python 3.15 or later is needed: make PYTHON=python3.15 ...")'
 	$(PYTHON) -m venv $(VENV)
 	touch $@
 
