@@ -1,13 +1,13 @@
 # One node; docs/operations/node.md tells how to build and run it.
 # All dependencies have wheels for this Python, so nothing is compiled.
-FROM python:3.11-slim AS build
+FROM python:3.15-slim AS build
 COPY . /source
 RUN python -m venv /opt/nuntwist
 RUN /opt/nuntwist/bin/pip install --no-cache-dir --constraint /source/constraints.txt dumb-init "/source[accounts,s3,nats,postgres]"
 # Twisted keeps a list of its plugins beside them, where the user below may not write.
 RUN /opt/nuntwist/bin/twistd --help > /dev/null
 
-FROM python:3.11-slim
+FROM python:3.15-slim
 RUN useradd --uid 3012 --user-group --no-create-home --home-dir /data --shell /usr/sbin/nologin nuntwist \
     && install --directory --owner=nuntwist --group=nuntwist --mode=700 /data
 COPY --from=build /opt/nuntwist /opt/nuntwist

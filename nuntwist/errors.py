@@ -8,7 +8,7 @@ dialect encodes it in its own way. ``CommandError`` is the exception that carrie
 from __future__ import annotations
 
 from enum import Enum
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct, structs
 
@@ -18,7 +18,7 @@ SHOWN: Final = 64
 """The maximum number of bytes of invalid input that an error message quotes."""
 MAX_SHOWN_KEY: Final = 200
 ALREADY_LOGGED: Final = "logged"
-Details: TypeAlias = dict[str, str | int | None]
+type Details = dict[str, str | int | None]
 
 
 class ErrorKind(Enum):

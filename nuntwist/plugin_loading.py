@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from annotationlib import Format
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
@@ -54,7 +55,7 @@ def starting(about: str) -> Iterator[None]:
     """
     try:
         yield
-    except (StartError, CorruptData):
+    except StartError, CorruptData:
         raise
     except Exception as error:
         _logger.failure("a plugin has failed at the start")
@@ -100,7 +101,11 @@ def verify_plugin(
 def _accepts(function: Any, arguments: Collection[str]) -> bool:
     try:
         # A decorator may supply some arguments, so only the outermost function counts.
-        inspect.signature(function, follow_wrapped=False).bind(*arguments)
+        # Its hints may use names that only type checkers import.
+        signature = inspect.signature(
+            function, follow_wrapped=False, annotation_format=Format.FORWARDREF
+        )
+        signature.bind(*arguments)
     except TypeError:
         return False
     except ValueError:

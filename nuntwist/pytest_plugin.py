@@ -64,7 +64,7 @@ class _Nodes:
 
 # Use the old-style ``hookwrapper``, because the user's project may still have pytest 7.
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Add what the nodes have logged and refused during a test to the report of its failure."""
     outcome = yield
     report = outcome.get_result()

@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.15"
+          python-version-file: .python-version
       - run: make .venv/.test-installed
       - name: Upgrade the packages that have an upper bound in pyproject.toml beyond that bound
         run: grep -oP '"\K[^"<>]+(?=>=[^"]*,<)' pyproject.toml | xargs .venv/bin/python -m pip install --upgrade

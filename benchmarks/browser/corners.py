@@ -97,7 +97,7 @@ def in_node_js(revision: Revision, scenario: str, size: int) -> float:
     script = str(Path(__file__).with_suffix(".mjs"))
     client = (revision.tree / "nuntwist/web/nuntwist.js").as_uri()
     login = [revision.node.http_url, DATABASE.decode(), TOKEN.decode()]
-    command = ["node", "--experimental-websocket", script, client, *login, scenario, str(size)]
+    command = ["node", script, client, *login, scenario, str(size)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
     if done.returncode:
         raise ServerError(f"the scenario {scenario} has failed: {done.stderr.strip()}")

@@ -93,7 +93,7 @@ class Writer:
                 with closing_all(self._node.connect(1)) as (connection,):
                     connection.settimeout(sets.PATIENCE)
                     self._write(connection)
-            except (OSError, ServerError):
+            except OSError, ServerError:
                 time.sleep(PAUSE)
 
     def _write(self, connection: socket.socket) -> None:

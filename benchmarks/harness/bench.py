@@ -14,7 +14,6 @@ from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TypeAlias, TypeVar
 
 from benchmarks.harness.etcd import EtcdServer
 from benchmarks.harness.figures import Side
@@ -22,10 +21,7 @@ from benchmarks.harness.load import Engine
 from benchmarks.harness.servers import Node, Process, RedisServer
 from tests.support.processes.launcher import own_cores
 
-AnyProcess = TypeVar("AnyProcess", bound=Process)
-Result = TypeVar("Result")
-
-Player: TypeAlias = tuple[Process, Callable[[], float]]
+type Player = tuple[Process, Callable[[], float]]
 """A server, and a function that takes one measurement of that server and returns the result."""
 
 
@@ -210,7 +206,7 @@ class Bench:
         return self._directory / f"server-{next(self._directory_numbers)}"
 
     @contextlib.contextmanager
-    def running(self, server: AnyProcess) -> Iterator[AnyProcess]:
+    def running[AnyProcess: Process](self, server: AnyProcess) -> Iterator[AnyProcess]:
         """Start a server, and remove it at the end of the block."""
         try:
             server.start()
@@ -237,7 +233,7 @@ class Bench:
         return [side(series) for series in alternate(turns, self.settings.rounds)]
 
 
-def alternate(turns: Sequence[Callable[[], Result]], rounds: int) -> list[list[Result]]:
+def alternate[Result](turns: Sequence[Callable[[], Result]], rounds: int) -> list[list[Result]]:
     """Call each function once in each round, and return the results of each function.
 
     The order is reversed after each round (A B B A), so that neither a machine that is slowing down

@@ -21,8 +21,6 @@ def unpack(tree: Path, revision: str, directory: Path) -> str:
     """
     archive = _git(tree, "archive", "--format=tar", revision)
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-        # Python has this filter only from 3.11.4 on, and Debian 12 has 3.11.2.
-        files.extraction_filter = getattr(tarfile, "data_filter", None)
         files.extractall(directory)
     return _git(tree, "rev-parse", "--short", f"{revision}^{{commit}}").decode().strip()
 

@@ -171,7 +171,7 @@ def _output(command: Sequence[str], directory: Path | None = None) -> str:
     """Return the output of a program, or an empty string if it fails or is not installed."""
     try:
         ran = subprocess.run(command, capture_output=True, text=True, cwd=directory, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return ""
     return ran.stdout.strip()
 

@@ -57,7 +57,7 @@ def follows(primary: Node, node: Node) -> bool:
     """
     try:
         state, theirs = primary.state(), node.state()
-    except (OSError, ServerError):
+    except OSError, ServerError:
         return False
     members = {
         replica["address"]
@@ -77,7 +77,7 @@ def primary_of(nodes: list[Node]) -> Node:
     def primaries() -> set[str | None]:
         try:
             return {node.state()["primary"] for node in nodes}
-        except (OSError, ServerError):
+        except OSError, ServerError:
             return {None}
 
     wait_until(lambda: len(primaries()) == 1 and None not in primaries(), "a primary")

@@ -16,7 +16,6 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeAlias
 
 from benchmarks.harness import sets
 from benchmarks.harness.bench import Bench, alternate
@@ -27,9 +26,9 @@ from benchmarks.harness.wire import Request, Ring, key_of, once, ring, value_of,
 from benchmarks.single_node import fanout, throughput
 from benchmarks.web_pages import json_dialect
 
-Turn: TypeAlias = Callable[[], float]
-Load: TypeAlias = Callable[[Bench, Sequence[Node]], AbstractContextManager[Turn]]
-Command: TypeAlias = Callable[[Node, bytes, int, int], Request]
+type Turn = Callable[[], float]
+type Load = Callable[[Bench, Sequence[Node]], AbstractContextManager[Turn]]
+type Command = Callable[[Node, bytes, int, int], Request]
 """A function that encodes one command. Its arguments are the node, a key, the command's sequence
 number, and the sequence number of the first command in the same batch."""
 

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
 from threading import Event
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from benchmarks.harness.audience import Audience, Page
 from benchmarks.harness.bench import Bench
@@ -52,7 +52,7 @@ PROBE_SECONDS = 0.01
 SEND_BYTES = 32 * 1024
 """The bare loop of the floor sends at most this many bytes in one call."""
 
-_Write: TypeAlias = Callable[[], None]
+type _Write = Callable[[], None]
 """Makes the writes of a case. Their values exist beforehand, so creating them delays no page."""
 
 

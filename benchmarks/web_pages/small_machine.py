@@ -91,7 +91,7 @@ class Machine(NamedTuple):
 
 
 MACHINES = (
-    Machine(256, 55_000, 150),
+    Machine(256, 45_000, 150),
     Machine(512, 250_000, 1_200),
 )
 LARGER_MACHINE = Machine(2048, 1_500_000, 7_000)
@@ -237,7 +237,7 @@ def _left_by_visitor(server: _Server, count: int) -> float:
 def _outage(server: _Server, tree: Path) -> float:
     script = str(Path(__file__).with_name("outage.mjs"))
     client = (tree / "nuntwist/web/nuntwist.js").as_uri()
-    command = ["node", "--experimental-websocket", "--no-warnings", script, client, server.http_url]
+    command = ["node", "--no-warnings", script, client, server.http_url]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as clients:
         try:
             if clients.stdout is None or not clients.stdout.readline():

@@ -8,7 +8,7 @@
 # The file .env beside this one holds NUN_USER, NUN_PWD and NATS_PASSWORD. The last one has only
 # letters and digits; it is quoted for the server, which might otherwise parse it as a number.
 x-nats: &nats
-  image: nats:2.14.7
+  image: nats:2.15.4
   command: ["-c", "/etc/nats/nats.conf"]
   configs: [{source: nats, target: /etc/nats/nats.conf}]
   restart: unless-stopped

@@ -64,7 +64,7 @@ def read_updates(values: Mapping[str, Any], doc: Doc[Any]) -> dict[tuple[str, ..
                 "".join(values[update_key] for update_key in keys), validate=True
             )
             doc.apply_update(update)
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             raise
         except BaseException as error:  # A panic in pycrdt's Rust code is not an Exception.
             logging.warning("The malformed update %s is skipped: %s", key, error)

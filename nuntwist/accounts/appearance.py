@@ -36,7 +36,7 @@ class Appearance:
             if version != self._version:
                 self._values = _parse(decode_text(path.read_bytes(), path.name))
                 self._version = version
-        except (OSError, ValueError):
+        except OSError, ValueError:
             # Keep the previous values; the node reports what is wrong with the file.
             pass
         return self._values

@@ -290,7 +290,7 @@ class AccountAdapter(DefaultAccountAdapter):
             return
         # Every request tests the mail server, so that all addresses see an outage alike. None waits
         # for the delivery, whose duration or failure would reveal the account.
-        with self._waiting_for_mail_server(email), mail.get_connection():
+        with self._waiting_for_mail_server(email), mail.mailers.default:
             message = self._message(_CODE_TEMPLATE, email, context)
         if is_invited:
             outbox.send_later(message)

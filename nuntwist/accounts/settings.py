@@ -173,10 +173,13 @@ if CONFIG.github_url:
 DNS_NAME._fqdn = config.ehlo_name(CONFIG.host)
 DEFAULT_FROM_EMAIL = CONFIG.sender
 if _mail := CONFIG.mail:
-    EMAIL_HOST = _mail.hostname
-    EMAIL_PORT = _mail.port or config.MAIL_PORTS[_mail.scheme]
-    EMAIL_HOST_USER = unquote(_mail.username or "")
-    EMAIL_HOST_PASSWORD = unquote(_mail.password or "")
-    EMAIL_USE_SSL = _mail.scheme == "smtps"
-    EMAIL_USE_TLS = _mail.scheme == "smtp+starttls"
-    EMAIL_TIMEOUT = 10
+    _smtp_options = {
+        "host": _mail.hostname,
+        "port": _mail.port or config.MAIL_PORTS[_mail.scheme],
+        "username": unquote(_mail.username or ""),
+        "password": unquote(_mail.password or ""),
+        "use_ssl": _mail.scheme == "smtps",
+        "use_tls": _mail.scheme == "smtp+starttls",
+        "timeout": 10,
+    }
+    MAILERS = {"default": {"OPTIONS": _smtp_options}}

@@ -167,7 +167,7 @@ def _parse_json(line: str) -> dict[str, object]:
     try:
         # Unlike a dictionary, the pairs reveal a repeated name. An integer is a valid id.
         pairs = json.loads(line, object_pairs_hook=tuple, parse_int=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pairs = None
     if not isinstance(pairs, tuple):
         raise ValueError("This is not a JSON object.")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import Any, Final, TypeVar, Unpack, overload
+from typing import Any, Final, Unpack, overload
 
 from twisted.plugin import IPlugin
 from zope.interface import implementer
@@ -18,11 +18,6 @@ from nuntwist.jobs.definitions import Job, JobOptions
 from nuntwist.signatures.function import Function
 
 DEFAULT_DATABASE: Final = "app"
-_Transaction = TypeVar("_Transaction", bound=Callable[..., Any])
-_Query = TypeVar("_Query", bound=Callable[..., Any])
-_Job = TypeVar("_Job", bound=Callable[..., Any])
-
-_Route = TypeVar("_Route", bound=Callable[..., Response])
 
 
 @implementer(IPlugin, IApplication)
@@ -50,14 +45,16 @@ class App:
         return DEFAULT_DATABASE if self.database is None else self.database
 
     @overload
-    def query(self, function: _Query) -> _Query: ...
+    def query[Query: Callable[..., Any]](self, function: Query) -> Query: ...
 
     @overload
-    def query(self, *, shared: str | None = None) -> Callable[[_Query], _Query]: ...
+    def query[Query: Callable[..., Any]](
+        self, *, shared: str | None = None
+    ) -> Callable[[Query], Query]: ...
 
-    def query(
-        self, function: _Query | None = None, *, shared: str | None = None
-    ) -> _Query | Callable[[_Query], _Query]:
+    def query[Query: Callable[..., Any]](
+        self, function: Query | None = None, *, shared: str | None = None
+    ) -> Query | Callable[[Query], Query]:
         """Declare a function whose result clients read or watch, and return it unchanged.
 
         :param function: takes a ``QueryContext``, and arguments with type hints. It must not wait,
@@ -68,7 +65,7 @@ class App:
         :raise ValueError: if its name is taken, or the pattern is invalid.
         """
 
-        def declare(function: _Query) -> _Query:
+        def declare(function: Query) -> Query:
             if not callable(function):
                 raise TypeError('name the pattern, as in @app.query(shared="messages/{room}/*")')
             _refuse_waiting("query", function)
@@ -77,7 +74,7 @@ class App:
 
         return declare if function is None else declare(function)
 
-    def transaction(self, function: _Transaction) -> _Transaction:
+    def transaction[Transaction: Callable[..., Any]](self, function: Transaction) -> Transaction:
         """Declare a function that clients call by its name, and return it unchanged.
 
         :param function: takes a ``Context``, and arguments with type hints. It must not wait, and
@@ -90,14 +87,16 @@ class App:
         return function
 
     @overload
-    def job(self, function: _Job) -> _Job: ...
+    def job[Declared: Callable[..., Any]](self, function: Declared) -> Declared: ...
 
     @overload
-    def job(self, **options: Unpack[JobOptions]) -> Callable[[_Job], _Job]: ...
+    def job[Declared: Callable[..., Any]](
+        self, **options: Unpack[JobOptions]
+    ) -> Callable[[Declared], Declared]: ...
 
-    def job(
-        self, function: _Job | None = None, **options: Unpack[JobOptions]
-    ) -> _Job | Callable[[_Job], _Job]:
+    def job[Declared: Callable[..., Any]](
+        self, function: Declared | None = None, **options: Unpack[JobOptions]
+    ) -> Declared | Callable[[Declared], Declared]:
         """Declare a function for slow work or calls to external services, and return it unchanged.
 
         :param function: takes the database, and arguments with type hints. A plain function runs in
@@ -110,13 +109,15 @@ class App:
         """
         check_fields(JobOptions, options, "@app.job")
 
-        def declare(function: _Job) -> _Job:
+        def declare(function: Declared) -> Declared:
             self.jobs[self._unused_name(function)] = Job(function, options)
             return function
 
         return declare if function is None else declare(function)
 
-    def route(self, path: str, **options: Unpack[RouteOptions]) -> Callable[[_Route], _Route]:
+    def route[Declared: Callable[..., Response]](
+        self, path: str, **options: Unpack[RouteOptions]
+    ) -> Callable[[Declared], Declared]:
         """Declare a function that handles HTTP requests, such as a webhook.
 
         The function takes a ``Database`` and a ``Request``, and returns a ``Response``. It runs in
@@ -133,7 +134,7 @@ class App:
             raise TypeError('a route needs its path, as in @app.route("/hooks/stripe")')
         check_fields(RouteOptions, options, "@app.route")
 
-        def declare(function: _Route) -> _Route:
+        def declare(function: Declared) -> Declared:
             route = Route(function, path, options)
             for other in self.routes.values():
                 if other.rule == route.rule and (shared := {*other.methods} & {*route.methods}):

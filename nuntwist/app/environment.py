@@ -11,15 +11,13 @@ import os
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.config import NodeConfig
 from nuntwist.errors import StartError
 from nuntwist.server.children.supervision import BIN_DIRECTORY
 from nuntwist.settings import DATA_FOLDER
-
-_Result = TypeVar("_Result")
 
 
 def with_real_paths(config: NodeConfig) -> NodeConfig:
@@ -47,7 +45,7 @@ def prepare_environment(app_data: str) -> None:
         os.environ["PATH"] = os.pathsep.join([BIN_DIRECTORY, *os.get_exec_path()])
 
 
-def call_in_folder(folder: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
+def call_in_folder[Result](folder: str, function: Callable[..., Result], *arguments: Any) -> Result:
     """Call a function with a folder as the working directory, if that folder still exists."""
     try:
         previous = os.getcwd()
@@ -72,7 +70,7 @@ class StepsInFolder(TimeLimit):
         self._folder = folder
         self._names = names
 
-    def run(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
+    def run[Result](self, name: str, function: Callable[..., Result], *arguments: Any) -> Result:
         """Call a function under the time limit."""
         if name in self._names:
             return call_in_folder(self._folder, partial(super().run, name, function, *arguments))

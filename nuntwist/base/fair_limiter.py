@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sortedcontainers import SortedKeyList
 from twisted.internet.defer import Deferred, fail, maybeDeferred
@@ -26,7 +26,6 @@ from twisted.internet.interfaces import IDelayedCall
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.recent import Recent
 
-T = TypeVar("T")
 REMEMBERED_ADDRESSES: Final = 1_000
 """The number of addresses for which the time of the last turn is remembered."""
 
@@ -98,7 +97,7 @@ class FairLimiter:
         self._is_starting = False
         self._stop_error: Exception | None = None
 
-    def run(
+    def run[T](
         self,
         address: str,
         start: Callable[[], Deferred[T]],

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, BinaryIO, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, BinaryIO, Protocol
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-InThread: TypeAlias = Callable[..., "Deferred[Any]"]
+type InThread = Callable[..., "Deferred[Any]"]
 """Runs a function in a thread, and returns a Deferred of its result."""
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 
@@ -47,7 +47,7 @@ class Quota:
 
 UNLIMITED: Final = Quota()
 
-Write: TypeAlias = tuple[LogEntry | None, bytes, bytes]
+type Write = tuple[LogEntry | None, bytes, bytes]
 """A proposed write: the entry that it would replace (if any), the key and the new value."""
 
 

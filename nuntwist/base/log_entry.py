@@ -25,7 +25,7 @@ All texts are UTF-8 bytes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import Struct
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     # The command line imports this module, and starts faster without Twisted.
     from nuntwist.base.clock import IClock
 
-LogEntry: TypeAlias = tuple[bytes | None, int, int, int, int, int, bytes]
+type LogEntry = tuple[bytes | None, int, int, int, int, int, bytes]
 
 VALUE: Final = 0
 VERSION: Final = 1

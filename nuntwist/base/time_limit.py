@@ -32,7 +32,7 @@ import types
 from collections.abc import Callable, Coroutine, Generator
 from dataclasses import dataclass
 from types import FrameType
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from twisted.logger import Logger
 
@@ -90,7 +90,6 @@ _TYPE_CHECKS: Final = (
 ``module:function``. A hint can have a regular expression that never ends, and that runs without a
 frame of the application."""
 
-_Result = TypeVar("_Result")
 _logger = Logger()
 
 
@@ -128,7 +127,7 @@ def thread_times() -> Times:
     try:
         with open("/proc/thread-self/schedstat", "rb", buffering=0) as file:
             starved = int(file.read().split()[1]) / 1e9
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         starved = 0.0
     return Times(time.monotonic(), time.thread_time(), starved)
 
@@ -226,7 +225,7 @@ class TimeLimit:
         self._needs_timer = False
         signal.setitimer(signal.ITIMER_REAL, 0.0)
 
-    def run(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
+    def run[Result](self, name: str, function: Callable[..., Result], *arguments: Any) -> Result:
         """Call a function under the time limit.
 
         :param name: the name of the application's function, or of the plugin.
@@ -253,7 +252,9 @@ class TimeLimit:
             if step is not None:
                 _finish(step)  # type: ignore[unreachable]  # The signal handler sets it.
 
-    def run_query(self, name: str, function: Callable[..., _Result], *arguments: Any) -> _Result:
+    def run_query[Result](
+        self, name: str, function: Callable[..., Result], *arguments: Any
+    ) -> Result:
         """Call a function as :meth:`run` does, but limit it to ``QUERY_SECONDS``."""
         self._cpu_before_query = self.cpu_time()
         try:
@@ -262,9 +263,9 @@ class TimeLimit:
             self._cpu_before_query = None
 
     @types.coroutine
-    def run_steps(
-        self, name: str, coroutine: Coroutine[Any, Any, _Result]
-    ) -> Generator[Any, Any, _Result]:
+    def run_steps[Result](
+        self, name: str, coroutine: Coroutine[Any, Any, Result]
+    ) -> Generator[Any, Any, Result]:
         """Await a coroutine, and apply the time limit to each stretch of its code between two
         awaits."""
         resume: Callable[[Any], Any] = coroutine.send
@@ -273,7 +274,7 @@ class TimeLimit:
             try:
                 awaited = self.run(name, resume, value)
             except StopIteration as stop:
-                result: _Result = stop.value
+                result: Result = stop.value
                 return result
             except Interrupted:
                 # Close the coroutine, because it is still suspended if it caught the exception and

@@ -252,7 +252,7 @@ class RemoteNode:
             raise CliError(_tls_problem(host, error)) from None
         except socket.gaierror:
             raise CliError(f"Cannot reach {host}: its host name is not known.") from None
-        except (ConnectionResetError, BrokenPipeError, IncompleteRead):
+        except ConnectionResetError, BrokenPipeError, IncompleteRead:
             sentence = f"{host} closed the connection before its response was complete."
             raise CliError(sentence) from None
         except HTTPException:

@@ -10,7 +10,7 @@ import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 from msgspec import MsgspecError, Raw, json
@@ -53,7 +53,6 @@ _EXPRESSION: Final = re.compile(r"^'.*'$|[\s,&|][\w.\[\]]+\s*(?:[=<>]|!=)")
 """Matches a value that has the quotes of SQL, or continues with another condition."""
 _VARIABLE: Final = re.compile(r"\$?\{[A-Za-z_]\w*\}")
 """Matches a variable of a template in the rules, or of a JavaScript string, such as ``{id}``."""
-_Item = TypeVar("_Item")
 
 
 def _compact(value: Raw | bytes) -> bytes:
@@ -416,7 +415,7 @@ def _say_results(stream: client.Stream[client.CallResult[Raw]], as_json: bool) -
             remark(_with_data(result.error))
 
 
-def _while_read(stream: client.Stream[_Item]) -> Iterator[_Item]:
+def _while_read[Item](stream: client.Stream[Item]) -> Iterator[Item]:
     """Yield the items of a stream until standard output is closed.
 
     A failed write would detect the closed output too, but only at the next change, which may never

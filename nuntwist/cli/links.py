@@ -223,5 +223,5 @@ def _moment(seconds: float | None) -> str:
         return "-"
     try:
         return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return str(seconds)

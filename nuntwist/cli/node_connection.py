@@ -163,7 +163,7 @@ class NodeConnection:
         for data in filter(None, self._protocol.data_to_send()):
             try:
                 self._socket.sendall(data)
-            except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+            except ssl.SSLEOFError, ssl.SSLZeroReturnError:
                 raise ConnectionResetError from None
             self._sent_at = time.monotonic()
 
@@ -182,5 +182,5 @@ class NodeConnection:
 def _decode(text: bytearray) -> _NodeMessage:
     try:
         return json.decode(text, type=_NodeMessage)
-    except (MsgspecError, ValueError, RecursionError):
+    except MsgspecError, ValueError, RecursionError:
         raise HTTPException from None

@@ -43,7 +43,7 @@ def say_table(head: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     ]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     for line in lines:
-        say("  ".join(map(str.ljust, line, widths)).rstrip())
+        say("  ".join(map(str.ljust, line, widths, strict=True)).rstrip())
 
 
 def write(data: bytes) -> None:

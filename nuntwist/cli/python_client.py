@@ -7,7 +7,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 
@@ -18,7 +18,6 @@ from nuntwist.cli.usage import refuse_unused
 
 REPLICATION_DELAYS: Final = (0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 4.0)
 """The seconds between the attempts to use a new database on a secondary that lags."""
-_Result = TypeVar("_Result")
 
 json_option: Final = click.option("--json", "as_json", is_flag=True, help="Print JSON Lines")
 yes_option: Final = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation")
@@ -108,7 +107,7 @@ def admin(node: RemoteNode, urls: Sequence[str]) -> client.Admin:
     return client.Admin(urls, node.user, node.password, timeout=node.timeout, ca_file=node.ca_file)
 
 
-def when_replicated(call: Callable[[], _Result]) -> _Result:
+def when_replicated[Result](call: Callable[[], Result]) -> Result:
     """Make an admin's call on a database that may just have been created, and return its result.
 
     A load balancer may send the call to a node that does not have the database yet.

@@ -82,7 +82,7 @@ def read_variables(file: Path) -> dict[str, str]:
 def _text_of(file: Path) -> str:
     try:
         text = decode_text(file.read_bytes(), str(file))
-    except (FileNotFoundError, IsADirectoryError):
+    except FileNotFoundError, IsADirectoryError:
         # Some projects name their virtual environment directory ``.env``.
         return ""
     except OSError as error:

@@ -18,11 +18,9 @@ from __future__ import annotations
 import codecs
 import os
 import weakref
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from nuntwist.client.connection import ClientConnection
-
-_Item = TypeVar("_Item")
 
 
 class _HasDescriptor(Protocol):
@@ -52,7 +50,7 @@ def track_wake_up(socket: _HasDescriptor) -> None:
     _wake_ups[socket] = os.getpid()
 
 
-def _take_inherited(items: weakref.WeakKeyDictionary[_Item, int]) -> list[_Item]:
+def _take_inherited[Item](items: weakref.WeakKeyDictionary[Item, int]) -> list[Item]:
     """Remove and return the items that another process has made."""
     alive = [item for reference in items.keyrefs() if (item := reference()) is not None]
     inherited = [item for item in alive if items[item] != os.getpid()]

@@ -36,7 +36,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import chain, takewhile
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import json
 
@@ -63,7 +63,7 @@ MAX_WAITING: Final = 100_000
 """The maximum number of requests that may be queued or in flight."""
 _SETS_CONCERN: Final = re.compile(" *(write|read)-concern +[a-z]")
 
-Reply: TypeAlias = Callable[[Any], object]
+type Reply = Callable[[Any], object]
 """A callback that is called once, with a result or with an exception."""
 
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from os import PathLike
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 from urllib.parse import urlsplit
 
 from nuntwist.client.errors import Invalid
@@ -14,7 +14,7 @@ from nuntwist.client.proxy import Proxy, proxy_for
 
 _SCHEMES: Final = {"http": "ws", "https": "wss", "ws": "ws", "wss": "wss"}
 
-Status: TypeAlias = Literal["connecting", "online", "offline", "refused", "closed"]
+type Status = Literal["connecting", "online", "offline", "refused", "closed"]
 
 
 @dataclass(frozen=True)

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterator
-from typing import TypeVar
 
 from nuntwist.client.values import matches
 
-Name = TypeVar("Name", bound=Hashable)
-Item = TypeVar("Item")
 
-
-class Groups(dict[Name, dict[Item, None]]):
+class Groups[Name: Hashable, Item](dict[Name, dict[Item, None]]):
     """Subscriptions by a name that they share. Each group is in the order of joining, and exists
     only while it is not empty."""
 
@@ -27,7 +23,7 @@ class Groups(dict[Name, dict[Item, None]]):
             del self[name]
 
 
-class PatternGroups(Groups[str, Item]):
+class PatternGroups[Item](Groups[str, Item]):
     """Subscriptions by their pattern."""
 
     def __init__(self) -> None:

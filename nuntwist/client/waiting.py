@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from nuntwist.client.errors import NuntwistError
 from nuntwist.client.health import CancellableCall
 from nuntwist.client.requests import Reply
 
-AbortCall: TypeAlias = Callable[[], NuntwistError]
+type AbortCall = Callable[[], NuntwistError]
 """A function that abandons a pending operation, and returns the timeout error to raise. The error
 says whether a write may have been applied."""
-Start: TypeAlias = Callable[[Reply], AbortCall]
+type Start = Callable[[Reply], AbortCall]
 """A function that starts an operation in the connection's thread, and returns an ``AbortCall`` for
 it. The operation passes its outcome to the ``Reply`` callback, possibly before the function
 returns."""

@@ -7,7 +7,7 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar, cast
 
 from msgspec import Raw
 
@@ -19,19 +19,11 @@ from nuntwist.client.state import Delta, Listener, Subscription
 from nuntwist.client.values import Body, Move, decode
 from nuntwist.client.waiting import AbortCall
 
-if TYPE_CHECKING:
-    # Python 3.11's TypeVar has no ``default``. Type checkers always have typing_extensions.
-    import typing_extensions
-
-    T = typing_extensions.TypeVar("T", default=Any)
-else:
-    T = TypeVar("T")
 _Inner_co = TypeVar("_Inner_co", covariant=True)
-Item = TypeVar("Item")
 _logger = logging.getLogger("nuntwist.client")
 
 
-class Wrapper(Generic[_Inner_co]):
+class Wrapper(Generic[_Inner_co]):  # noqa: UP046 (the inferred variance would be wrong)
     """The base class of the blocking and Twisted API classes. Each wraps an object, ``inner``,
     whose methods are coroutines."""
 
@@ -58,7 +50,7 @@ class _Decoder:
             return error
 
 
-class Picture(Mapping[str, T]):
+class Picture[T = Any](Mapping[str, T]):
     """The result of a watch: the keys with their values at one point in time, sorted by key or in
     the order of the query.
 
@@ -147,7 +139,7 @@ class Picture(Mapping[str, T]):
         return self
 
 
-class CallResult(Generic[T]):
+class CallResult[T = Any]:
     """The outcome of one run of a query function. An error does not end the stream: the function
     runs again when something that it has read changes.
 
@@ -179,7 +171,7 @@ class CallResult(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class Message(Generic[T]):
+class Message[T = Any]:
     """A message that another session has published.
 
     :ivar sender: the ``id`` of that session; empty if it has none, as over HTTP.
@@ -190,7 +182,7 @@ class Message(Generic[T]):
     sender: str
 
 
-def message_decoder(kind: type[T] | None) -> Callable[[Body], Message[T] | None]:
+def message_decoder[T = Any](kind: type[T] | None) -> Callable[[Body], Message[T] | None]:
     """Create the function that converts a notification into a ``Message``. That function returns
     None if the value does not have the type ``kind``."""
     decode_value = _Decoder(kind)
@@ -202,7 +194,7 @@ def message_decoder(kind: type[T] | None) -> Callable[[Body], Message[T] | None]
     return show
 
 
-class Stream(Generic[Item]):
+class Stream[Item]:
     """The results of a watch, or the messages of a listener, for one reader.
 
     Iteration ends when the stream or its database is closed. If the node refuses the subscription,
@@ -310,7 +302,7 @@ class Stream(Generic[Item]):
         self.close()
 
 
-class StreamWrapper(Wrapper[Stream[Item]]):
+class StreamWrapper[Item](Wrapper[Stream[Item]]):
     """The members of a stream that never wait, for the blocking and the Twisted client."""
 
     @property

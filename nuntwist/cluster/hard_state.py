@@ -181,7 +181,7 @@ class NodeIdentity:
             raise StartError(
                 f"The file {FILE_NAME} of the data directory cannot be used: {error.strerror}."
             ) from None
-        except (MsgspecError, ValueError):
+        except MsgspecError, ValueError:
             raise StartError(
                 f"The file {FILE_NAME} of the data directory is damaged. Move this file to another"
                 " place and start again: the node keeps its data and gets a new id. A member of a"

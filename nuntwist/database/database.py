@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from nuntwist.base.heap import permanent_dicts
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY, DatabaseUsage
@@ -92,7 +92,7 @@ TOMBSTONE_VERSION = -1
 """The version of a REMOVE entry. It is -1 so that a recreated key starts at version 0."""
 
 
-Session: TypeAlias = Any
+type Session = Any
 """Stands for :class:`nuntwist.sessions.session.Session`; importing that class would be a cycle."""
 
 

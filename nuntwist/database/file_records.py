@@ -86,7 +86,7 @@ def named_file(text: bytes) -> str:
     """Return the ``file.id`` of a stored value, which may be forged; empty if it has none."""
     try:
         return _decode_value(text).file.id
-    except (MsgspecError, ValueError, RecursionError):
+    except MsgspecError, ValueError, RecursionError:
         return ""
 
 
@@ -152,7 +152,7 @@ class StoredFiles:
             return
         try:
             record = self.records[file_id] = _decode(value)
-        except (MsgspecError, ValueError, RecursionError):
+        except MsgspecError, ValueError, RecursionError:
             return
         self._count(record, 1)
         if record.expires == CANCELLED:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec import DecodeError, Struct, field, json, structs
 from sortedcontainers import SortedList
@@ -12,8 +12,8 @@ from sortedcontainers import SortedList
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
 from nuntwist.base.log_throttle import LogThrottle
 
-Processes: TypeAlias = tuple[tuple[int, str], ...]
-DueJob: TypeAlias = tuple[int, int, bytes]
+type Processes = tuple[tuple[int, str], ...]
+type DueJob = tuple[int, int, bytes]
 """The due time of a job, the log index of its entry, and its key."""
 
 
@@ -91,7 +91,7 @@ def header_of(entry: LogEntry) -> Header:
     value = entry[VALUE] or b""
     try:
         return _decode_header(value[: value.find(b"\t")])
-    except (DecodeError, UnicodeDecodeError, RecursionError):
+    except DecodeError, UnicodeDecodeError, RecursionError:
         return _UNREADABLE
 
 

@@ -78,7 +78,7 @@ def _has_only_doubles(text: bytes) -> bool:
     try:
         # The decoder refuses a float that is out of range, but accepts larger integers.
         json.decode(text)
-    except (MsgspecError, ValueError, RecursionError):
+    except MsgspecError, ValueError, RecursionError:
         return False
     return b"0" * _DIGITS not in text.translate(AS_ZEROS) or all(
         len(number) == _DIGITS and int(number) <= _LARGEST

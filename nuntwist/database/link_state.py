@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from enum import Enum
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import json
 from sortedcontainers import SortedDict, SortedSet
@@ -40,7 +40,7 @@ RECORD_PREFIX: Final = LINK_PREFIX + b"ids_"
 DUE_PREFIX: Final = LINK_PREFIX + b"due_"
 OPEN: Final = b" open"
 
-VersionVector: TypeAlias = dict[str, int]
+type VersionVector = dict[str, int]
 """For each replica id, the highest log index of its writes that a copy of the database contains."""
 
 

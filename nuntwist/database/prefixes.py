@@ -8,15 +8,14 @@ match only where the key has a slash.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
-T = TypeVar("T")
 _FEW: Final = 8
 """With up to this many prefix lengths, trying them all is no slower than searching the key for
 slashes to rule some out."""
 
 
-def adjust_count(counts: dict[T, int], name: T, change: int) -> None:
+def adjust_count[T](counts: dict[T, int], name: T, change: int) -> None:
     """Add to a count, and remove it from the dictionary when it reaches zero."""
     counts[name] = counts.get(name, 0) + change
     if not counts[name]:

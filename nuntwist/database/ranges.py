@@ -9,10 +9,10 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import Final
 
-Range: TypeAlias = tuple[bytes, bytes]
-Ranges: TypeAlias = tuple[Range, ...]
+type Range = tuple[bytes, bytes]
+type Ranges = tuple[Range, ...]
 
 END: Final = b"\xff" * 16
 """Sorts after every key, because valid UTF-8 never contains the byte 0xFF."""

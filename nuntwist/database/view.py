@@ -82,9 +82,11 @@ class View:
         # several keys.
         numbers = [number & MASK for number in map(hash, keys)]
         shards = map(self.database.shards.__getitem__, numbers)
-        found: list[Any] = list(map(dict.get, shards, keys))
+        found: list[Any] = list(map(dict.get, shards, keys, strict=True))
         if self._saved:
-            found = list(map(dict.get, map(self._saved.__getitem__, numbers), keys, found))
+            found = list(
+                map(dict.get, map(self._saved.__getitem__, numbers), keys, found, strict=True)
+            )
         return [
             entry if entry and entry[VALUE] is not None and 0 < entry[INDEX] <= last else None
             for entry in found

@@ -42,7 +42,7 @@ class Cron:
         try:
             if timezone not in (None, "UTC"):
                 self._zone = ZoneInfo(timezone or "")
-        except (ZoneInfoNotFoundError, ValueError, OSError):
+        except ZoneInfoNotFoundError, ValueError, OSError:
             raise ValueError(
                 f"the time zone {timezone!r} is unknown: use a name such as Europe/Berlin"
             ) from None

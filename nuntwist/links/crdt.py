@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
-from typing import Annotated, Final, NamedTuple, TypeAlias
+from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta, Struct, structs
 
@@ -18,14 +18,14 @@ _LOWEST = -(2**63)
 _HIGHEST = 2**63 - 1
 _NOT_CUT: Final = (0, 0)
 
-HexId: TypeAlias = Annotated[str, Meta(min_length=16, max_length=16)]
-Count: TypeAlias = Annotated[int, Meta(ge=0, le=_HIGHEST)]
-Total: TypeAlias = Annotated[int, Meta(ge=_LOWEST, le=_HIGHEST)]
-Cut: TypeAlias = tuple[HexId, Count, Count, Total]
+type HexId = Annotated[str, Meta(min_length=16, max_length=16)]
+type Count = Annotated[int, Meta(ge=0, le=_HIGHEST)]
+type Total = Annotated[int, Meta(ge=_LOWEST, le=_HIGHEST)]
+type Cut = tuple[HexId, Count, Count, Total]
 """The increments of one replica to a counter that a later ``set`` or ``remove`` has cancelled. The
 fields are the replica id, the log indexes of the first and the last cancelled increment, and their
 sum."""
-Dot: TypeAlias = tuple[HexId, Count]
+type Dot = tuple[HexId, Count]
 """The globally unique id of a write: the id of the replica that made it, and its log index
 there."""
 
@@ -70,7 +70,7 @@ class CrdtEntry(Struct, frozen=True, array_like=True, gc=False):
     renews: tuple[Dot, ...] | None = None
 
 
-Entries: TypeAlias = Sequence[CrdtEntry]
+type Entries = Sequence[CrdtEntry]
 
 
 class Shown(NamedTuple):

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -41,7 +41,7 @@ MAX_UNANSWERED: Final = 8 * MAX_IN_FLIGHT
 far below this limit."""
 NOT_OPENED: Final = "its token was sealed with another secret; add the link again"
 
-Dial: TypeAlias = Callable[[ConnectionSettings], ClientConnection]
+type Dial = Callable[[ConnectionSettings], ClientConnection]
 """Creates a connection of the Python client on a real or simulated network, without starting it."""
 
 

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import binascii
 import re
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 from msgspec import Meta, MsgspecError, Struct, msgpack
 
@@ -45,7 +45,6 @@ it."""
 _ID: Final = re.compile(r"[0-9a-f]{16}")
 _WIRE_NAMES: Final = {"lineage_id": "family", "vector": "seen", "contexts": "notes"}
 """The fields whose encoded names differ from their names in the code."""
-_Message = TypeVar("_Message")
 
 
 class LinkEnded(Exception):
@@ -200,7 +199,7 @@ def parse_frame(text: str) -> tuple[str, bytes]:
         raise malformed(error) from None
 
 
-def decode(payload: bytes | bytearray, kind: type[_Message]) -> _Message:
+def decode[Message](payload: bytes | bytearray, kind: type[Message]) -> Message:
     """Decode a message, and run all checks that do not need the state of the database.
 
     :raise LinkEnded: if it is malformed, or if it is a ``hello`` of another protocol version.

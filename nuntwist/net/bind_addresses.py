@@ -92,7 +92,7 @@ def _addresses_of(name: str) -> list[str]:
     """
     try:
         found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     hosts = list(dict.fromkeys(str(address[0]) for *_, address in found))
     hosts.sort(key=lambda host: ":" in host)

@@ -17,6 +17,7 @@ import math
 import os
 import socket
 import stat
+import sys
 from typing import Any, Final
 
 from twisted.application.service import Service
@@ -43,6 +44,8 @@ TWISTED_BACKLOG: Final = 50
 BACKLOG: Final = 4096
 """The listen backlog. It is large because all clients reconnect at once after a restart or a
 network failure, and a client that finds the backlog full retries only a second later."""
+TCP_NOTSENT_LOWAT: Final = 0x201 if sys.platform == "darwin" else 25
+"""Some builds of Python, such as conda-forge's, lack this constant of the module ``socket``."""
 
 
 class UnixTransport(CountedTransport, unix.Server):
@@ -291,14 +294,12 @@ def limit_socket_buffers(port: Any, settings: PolicySettings) -> None:
     if not isinstance(port, FastPort):
         return
     listener: Any = port.socket
-    # A sandbox may lack an option that Python knows.
+    # A sandbox may lack these options.
     with contextlib.suppress(OSError):
         if settings.socket_receive:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, settings.socket_receive)
-        if settings.socket_unsent and hasattr(socket, "TCP_NOTSENT_LOWAT"):
-            listener.setsockopt(
-                socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, settings.socket_unsent
-            )
+        if settings.socket_unsent:
+            listener.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, settings.socket_unsent)
 
 
 class Listeners(Service):

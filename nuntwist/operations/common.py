@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from twisted.internet.defer import Deferred, fail
 
@@ -16,7 +16,6 @@ from nuntwist.errors import NO_DATABASE, NO_SUCH_DATABASE, CommandError, ErrorKi
 from nuntwist.protocol.calls.results import Standing
 from nuntwist.sessions.session import Session
 
-_Result = TypeVar("_Result")
 MAX_SHOWN: Final = 200
 """The length at which keys and names are truncated in the lists of sessions and refusals."""
 
@@ -104,13 +103,13 @@ class Hashing:
     catalogue: Catalogue
     commit: Callable[[], None]
 
-    def then(
+    def then[Result](
         self,
         session: Session,
         database: StoredDatabase,
         token: bytes,
-        decide: Callable[[bytes], _Result],
-    ) -> Deferred[_Result]:
+        decide: Callable[[bytes], Result],
+    ) -> Deferred[Result]:
         """Hash a token in a thread, then call ``decide`` if the database still exists.
 
         :param decide: is called with the hash. It must perform all checks itself, because users and
@@ -118,7 +117,7 @@ class Hashing:
         :return: a Deferred with the result of ``decide``; it fails with CommandError.
         """
 
-        def hashed(stored: bytes) -> _Result:
+        def hashed(stored: bytes) -> Result:
             if session.status.closed:
                 raise CommandError(b"the connection is closed")
             self.commit()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger, LogLevel
@@ -20,7 +20,6 @@ from nuntwist.errors import CommandError, ErrorKind, UsageError
 from nuntwist.operations.hanging_calls import HangingCalls
 from nuntwist.operations.recent_errors import RecentErrors
 
-_Result = TypeVar("_Result")
 _application_logger = Logger("nuntwist.app")
 _plugin_logger = Logger("nuntwist.plugins")
 
@@ -43,14 +42,14 @@ class PluginCalls:
         self.clock = clock
         self._failure_log = LogThrottle()
 
-    def call(
+    def call[Result](
         self,
         name: str,
-        function: Callable[..., _Result],
+        function: Callable[..., Result],
         *arguments: Any,
         kind: str = "plugin",
         database: bytes | None = None,
-    ) -> _Result:
+    ) -> Result:
         """Call a function of a plugin.
 
         :param kind: the word that describes ``name`` in messages, such as ``plugin`` or

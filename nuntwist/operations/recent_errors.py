@@ -7,7 +7,7 @@ import os
 from collections.abc import Sequence
 from itertools import dropwhile
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from twisted.python.failure import Failure
 
@@ -35,7 +35,7 @@ _LIBRARIES: Final = (
 )
 _PLUGINS: Final = f"{Path(twisted.__file__).with_name('plugins')}{os.sep}"
 """The folder inside Twisted's own into which pip installs the plugins of other packages."""
-_Frame: TypeAlias = tuple[str, str, int]
+type _Frame = tuple[str, str, int]
 """One frame of a traceback: the function name, the file and the line number."""
 
 

@@ -221,6 +221,6 @@ def inflated(payload: bytes, limit: int) -> bytes | None:
             # The sender has marked a block as final, which is rare.
             inflater = Inflater(limit)
             return inflater.feed(payload) + inflater.finish()
-    except (zlib.error, InflateError):
+    except zlib.error, InflateError:
         return None
     return text if stream.eof and len(text) <= limit else None

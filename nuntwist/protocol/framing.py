@@ -13,7 +13,6 @@ so that its error is sent in request order.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TypeAlias
 
 TOO_LONG = b"\n"
 """The placeholder for a line that is too long. No real line can equal it, as it is a line feed."""
@@ -21,7 +20,7 @@ TOO_LONG = b"\n"
 
 _DOLLAR, _RETURN, _SEMICOLON = b"$\r;"
 
-Chunk: TypeAlias = tuple[list[bytes], bool]
+type Chunk = tuple[list[bytes], bool]
 """The commands of one read, in order, and whether all of them are *plain*: valid UTF-8, not ending
 with ``;`` or a carriage return, and without an argument that begins with ``$``. The classic fast
 path accepts only plain commands. This is a bare tuple for speed: one is created for each

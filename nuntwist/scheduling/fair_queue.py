@@ -12,14 +12,11 @@ from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush, heapreplace
 from itertools import count
-from typing import TypeVar
 
 from nuntwist.sessions.cpu_usage import CpuAccount, RecentCpuTime, Task
 
-U = TypeVar("U", bound=RecentCpuTime)
 
-
-def least_used(heap: list[tuple[float, int, U]]) -> U:
+def least_used[U: RecentCpuTime](heap: list[tuple[float, int, U]]) -> U:
     """Return the item with the lowest level, and leave it at the top of the heap."""
     while True:
         level, number, usage = heap[0]

@@ -38,7 +38,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Cooperator
@@ -61,7 +61,6 @@ from nuntwist.sessions.cpu_usage import (
 )
 from nuntwist.sessions.session import Session
 
-T = TypeVar("T")
 NO_TURN: Final = math.inf
 SHORT_QUEUE: Final = 32
 """The number of requests that may wait before the node counts as busy."""
@@ -447,7 +446,7 @@ class Scheduler:
             session.input.set_queued(True)
             self.submit(session.identity.account, partial(self._resume_session, session))
 
-    def in_turn(self, session: Session, wait: Deferred[T]) -> Deferred[T]:
+    def in_turn[T](self, session: Session, wait: Deferred[T]) -> Deferred[T]:
         """Make the callbacks that are added to a Deferred from now on run as a queued task of a
         session. Otherwise all calls that wait for the same event would resume at once, and their
         CPU time would be charged to no client."""

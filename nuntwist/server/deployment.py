@@ -194,7 +194,7 @@ def _read_record(files: Files, rules_name: str) -> _Record | None:
     try:
         with files.open_read(RECORD_NAME) as file:
             return _Record(**json.load(file))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         raise StartError(
             f"{RECORD_NAME} in the data directory cannot be read: remove it, and the next start"
             f" stores {rules_name}."

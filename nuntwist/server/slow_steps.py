@@ -204,8 +204,8 @@ class SlowSteps(Service):
 
 
 def _sample_thread(thread: int) -> _Sample:
-    # Disable garbage collection, because Python 3.11 may run it while creating the frame objects of
-    # another thread. That can deadlock, or let the other thread leave the frame that is being read.
+    # Disable garbage collection, because one may start while this thread reads the frames of
+    # another. That can deadlock, or let the other thread leave the frame that is being read.
     was_enabled = gc.isenabled()
     gc.disable()
     try:

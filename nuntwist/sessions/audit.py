@@ -17,7 +17,7 @@ secondary logs that it has forwarded a command; the primary logs its outcome.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -45,7 +45,6 @@ _WITH_ARGUMENT: Final = (_REMOVAL, "retry_job", "discard_job")
 _METHODS: Final = ("set_rules", "remove_rules", "disconnect", *_WITH_ARGUMENT)
 """The operations that are audited even though they exist only as JSON methods, and have no command
 in the classic text protocol."""
-_Outcome = TypeVar("_Outcome")
 
 
 class Audit:
@@ -66,7 +65,7 @@ class Audit:
         self._catalogue = catalogue
         self._operations = operations
 
-    def outcome(self, session: Session, call: Call, outcome: _Outcome) -> _Outcome:
+    def outcome[Outcome](self, session: Session, call: Call, outcome: Outcome) -> Outcome:
         """Write an audit entry for a call, if it is audited, and return ``outcome`` unchanged. If
         ``outcome`` is a Deferred, the entry is written when it fires."""
         if not is_audited(call, self._operations[call.operation]):

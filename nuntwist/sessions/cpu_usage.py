@@ -14,7 +14,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Hashable
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final
 from weakref import WeakValueDictionary
 
 HALF_LIFE: Final = 5.0
@@ -31,7 +31,7 @@ NEWCOMERS: Final = "pages that ask for their first token"
 """A pseudo-address, whose users are the addresses of those pages. Each page has used no time yet,
 so on its own it would overtake all clients that the node has admitted."""
 
-Task: TypeAlias = Callable[[], object]
+type Task = Callable[[], object]
 
 
 def level_above_now(fraction: float) -> float:
@@ -99,10 +99,7 @@ class CpuAccount(RecentCpuTime):
         return self.user != NOT_LOGGED_IN and not self.is_arriving
 
 
-U = TypeVar("U", bound=RecentCpuTime)
-
-
-class _UsageTable(Generic[U]):
+class _UsageTable[U: RecentCpuTime]:
     """Finds every record that is still in use, and keeps the heaviest of the others alive."""
 
     def __init__(self) -> None:

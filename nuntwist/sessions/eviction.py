@@ -11,11 +11,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from heapq import heapify, heappop, heapreplace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from nuntwist.sessions.session import Session
 
-T = TypeVar("T")
 VISITOR, TOKEN, ADMIN = range(3)
 STALL_SECONDS = 8.0
 PROGRESS_BYTES = 4 << 10
@@ -117,7 +116,7 @@ def displaced_by(
     return []
 
 
-def victims(
+def victims[T](
     sizes: Mapping[T, int], total: int, limit: int, owner: Callable[[T], MemoryOwner]
 ) -> Iterator[T]:
     """Yield the connections to close, until the total is a little below its limit. The margin
@@ -146,7 +145,7 @@ def victims(
             yield connection
 
 
-def _from_largest(groups: list[tuple[int, Iterator[T]]], sizes: Mapping[T, int]) -> Iterator[T]:
+def _from_largest[T](groups: list[tuple[int, Iterator[T]]], sizes: Mapping[T, int]) -> Iterator[T]:
     """Yield connections, each time from the group that holds the most remaining memory."""
     heap = [(-size, number, group) for number, (size, group) in enumerate(groups)]
     heapify(heap)

@@ -15,12 +15,12 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from nuntwist.protocol.calls.call import Call
 
-Requests: TypeAlias = "list[bytes] | tuple[Call, ...]"
+type Requests = list[bytes] | tuple[Call, ...]
 """Requests that arrived together: either a list of unparsed texts, or a tuple of parsed calls.
 
 Even a session that normally queues texts may have calls, because a forwarded write that the primary

@@ -28,7 +28,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
 from operator import attrgetter
-from typing import Final, Literal, Protocol, TypeAlias, TypeVar
+from typing import Final, Literal, Protocol
 
 from msgspec import Struct, structs
 
@@ -39,7 +39,7 @@ BEHIND: Final = 64 << 10
 _NO_PING: Final = (1 << 30) - 1
 """The distance to the next ping without flow control. Python computes faster below 2**30."""
 
-OutputKind: TypeAlias = Literal["response", "read", "watch", "parked", "event", "message", "batch"]
+type OutputKind = Literal["response", "read", "watch", "parked", "event", "message", "batch"]
 """The kind of a queued piece of output. It decides what happens to the output if commits stall:
 
 - ``response``  responses to calls that may have written. Their outcome is reported as unknown.
@@ -50,7 +50,7 @@ OutputKind: TypeAlias = Literal["response", "read", "watch", "parked", "event", 
 - ``message`` a published message that is not in the log. It stays held too.
 - ``batch``   the joined items of a batch. Its parts are treated by their kinds.
 """
-Outcome: TypeAlias = Literal["held", "ready", "due", "no memory"]
+type Outcome = Literal["held", "ready", "due", "no memory"]
 """Why a session's batch of output was not written directly to the socket. ``held`` waits for the
 log, and ``ready`` waits for a later reactor iteration. ``due`` has left the queue, and the caller
 must pass it to ``Delivery.send``. ``no memory`` means that the output was discarded."""
@@ -87,7 +87,6 @@ class _Recipient(Protocol):
         """Passes bytes to the transport."""
 
 
-_Session = TypeVar("_Session", bound=_Recipient)
 _EMPTY: Final = Item("batch", b"")
 
 
@@ -222,7 +221,9 @@ class Output:
         return True
 
     @staticmethod
-    def add_event(sessions: Iterable[_Session], event: Item, dirty: list[_Session]) -> None:
+    def add_event[Session: _Recipient](
+        sessions: Iterable[Session], event: Item, dirty: list[Session]
+    ) -> None:
         """Add an event to the output of the given sessions, and append each session to ``dirty``
         unless it is listed already. This method handles all sessions in one loop to avoid a
         function call per watcher."""
@@ -265,9 +266,9 @@ class Output:
             self.unsent -= len(data)
 
     @staticmethod
-    def end_batches(
-        sessions: Iterable[_Session], visible: int, last: int, events_at_once: bool
-    ) -> Iterator[tuple[_Session, Outcome, bytes]]:
+    def end_batches[Session: _Recipient](
+        sessions: Iterable[Session], visible: int, last: int, events_at_once: bool
+    ) -> Iterator[tuple[Session, Outcome, bytes]]:
         """End the current batch of each session, and write it to the socket if nothing delays it.
         This is the hot loop of a fan-out, so the usual cases call no helper.
 

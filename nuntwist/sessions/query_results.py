@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -28,8 +28,8 @@ from nuntwist.database.ranges import NEXT, Range, Ranges, overlaps, union
 from nuntwist.errors import Error
 from nuntwist.sessions.topics import ChangeTracker, LiveTopic, WindowGroup, WindowGroups
 
-Session: TypeAlias = Any
-ReadScope: TypeAlias = Any
+type Session = Any
+type ReadScope = Any
 """These stand for the classes of the same names, whose import would make a cycle."""
 
 MAX_GROUPS: Final = 256
@@ -44,7 +44,7 @@ _RANGE: Final = 180
 range. Results share their groups, so a group is charged only to its *owner*: the result that joined
 it first."""
 
-ReadSet: TypeAlias = dict[tuple[SortedIndex, bytes, bool], list[Range]]
+type ReadSet = dict[tuple[SortedIndex, bytes, bool], list[Range]]
 """The ranges that a run has read, by the arguments of :meth:`WindowGroups.open`."""
 
 

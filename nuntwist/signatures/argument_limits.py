@@ -190,7 +190,7 @@ def _check_exponent(value: Any) -> None:
         return
     try:
         number = Decimal(value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return
     except InvalidOperation:
         # ``Fraction`` accepts exponents that are too large even for ``Decimal``.
@@ -305,7 +305,7 @@ def _find(value: dict[str, Any], alias: Any) -> list[Any]:
         try:
             for segment in path:
                 item = item[segment]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             continue
         found[id(item)] = item
     return list(found.values())

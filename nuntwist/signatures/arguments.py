@@ -12,7 +12,7 @@ from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from importlib import import_module
-from typing import Annotated, Any, Final, TypeAlias, get_args, get_origin
+from typing import Annotated, Any, Final, get_args, get_origin
 
 from msgspec import (
     NODEFAULT,
@@ -52,7 +52,7 @@ _ID_PATTERN: Final = (
 )
 _ID_META: Final = Meta(pattern=_ID_PATTERN)
 _AN_ID: Final = "an `Id`, which is one segment of a key"
-Id: TypeAlias = Annotated[str, _ID_META, SharedMeta(_ID_META, f"Expected {_AN_ID}")]
+Id = Annotated[str, _ID_META, SharedMeta(_ID_META, f"Expected {_AN_ID}")]
 """The type hint for a string argument that can safely be used as one segment of a key. It also
 works for a field of a Pydantic model."""
 
@@ -312,7 +312,7 @@ def _is_restored(given: Any, decoded: Any) -> bool:
     """Whether each model within a value has the same fields after decoding. Anything else may
     change, because a caller may pass a dict in place of a model."""
     if isinstance(given, list | tuple) and isinstance(decoded, list | tuple):
-        return all(map(_is_restored, given, decoded))
+        return all(map(_is_restored, given, decoded, strict=False))
     if isinstance(given, dict) and isinstance(decoded, dict):
         return all(_is_restored(item, decoded.get(key)) for key, item in given.items())
     kind: Any = type(decoded)

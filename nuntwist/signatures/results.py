@@ -157,7 +157,7 @@ class _Detour:
         for name in type(model).model_fields:
             try:
                 fields |= dump_model(model, include={name}, warnings=False)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 # The encoder comes back to the parts of this field, of which some may be needed.
                 fields |= model.model_dump(include={name}, by_alias=True, warnings=False)
         return fields

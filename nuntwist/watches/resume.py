@@ -18,7 +18,7 @@ from bisect import bisect_left
 from collections.abc import Collection, Generator, Iterator, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2s
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from twisted.logger import Logger
 
@@ -55,7 +55,7 @@ _EACH: Final = 200
 """The memory overhead of a key in a block, in bytes."""
 _POSITION: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,19})-[0-9a-f]{1,8}")
 
-Keys: TypeAlias = Iterator[Sequence[bytes]]
+type Keys = Iterator[Sequence[bytes]]
 """Yields keys in batches, each of which takes about a millisecond of work."""
 
 

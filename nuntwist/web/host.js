@@ -28,7 +28,7 @@ export const checkHost = ({ WebSocket, getRandomValues, storage }) => {
   /** @param {string} name @param {string} remedy */
   const missing = (name, remedy) => failure("invalid", `this host has no ${name}: ${remedy}`);
   if (!WebSocket && !globalThis.WebSocket) {
-    throw missing("WebSocket", 'use Node.js 22, or pass "WebSocket" from the package ws');
+    throw missing("WebSocket", 'pass "WebSocket" from the package ws');
   }
   if (!getRandomValues && !globalThis.crypto?.getRandomValues) {
     throw missing("crypto.getRandomValues", 'pass "getRandomValues", as from expo-crypto');

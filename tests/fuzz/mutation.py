@@ -203,7 +203,7 @@ def _field(data: bytes, at: int, edit: Edit, others: Sequence[bytes]) -> bytes:
     begin = begins[edit.size % len(begins)] if data[:1] != b"{" and begins else 0
     try:
         whole, length = json.JSONDecoder().raw_decode(data[begin:].decode("latin-1"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return data
     places = list(_places(whole))
     if not places:

@@ -21,7 +21,7 @@ BLOCK_HEAD = 9
 def _json(data: bytes) -> dict[str, Any] | None:
     try:
         fields = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return fields if isinstance(fields, dict) else None
 

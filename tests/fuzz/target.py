@@ -14,12 +14,10 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from zlib import crc32
 
 from twisted.logger import LogEvent, globalLogPublisher
-
-T = TypeVar("T")
 
 MAX_PIECES = 1_000
 """The maximum number of chunks into which an input is split."""
@@ -56,7 +54,7 @@ class Target(NamedTuple):
                 self.check(repaired)
 
 
-def tried(
+def tried[T](
     errors: type[Exception] | tuple[type[Exception], ...], function: Callable[..., T], *args: object
 ) -> T | None:
     """Return the function's result, or None if it raises one of the expected ``errors``."""

@@ -16,14 +16,12 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TypeVar
 
 from tests.simulation.adversary import FAULTS
 from tests.simulation.plan import PLANS, Plan, plan_of
 from tests.simulation.run import Outcome, prepare_campaign, run_in_campaign, simulate
 from tests.simulation.sites.run import simulate_sites, sites_in_campaign
 
-_Task = TypeVar("_Task")
 PROGRAM = "python -m tests.simulation"
 _OF_SETS = ("plan", "engine", "history", "nodes", "seconds", "share", "faults")
 
@@ -82,7 +80,9 @@ def _run_sites(options: argparse.Namespace) -> int:
     return int(bool(failed))
 
 
-def _run(run: Callable[[_Task], Outcome], tasks: Sequence[_Task], jobs: int) -> Iterator[Outcome]:
+def _run[Task](
+    run: Callable[[Task], Outcome], tasks: Sequence[Task], jobs: int
+) -> Iterator[Outcome]:
     """Run the tasks in up to ``jobs`` processes, and yield their outcomes in the order of the
     tasks."""
     jobs = min(jobs, len(tasks))

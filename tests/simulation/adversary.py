@@ -16,7 +16,7 @@ import errno
 import random
 from collections.abc import Collection, Iterator
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.cluster.full_sync import state_file
@@ -29,7 +29,7 @@ from tests.simulation.cluster import Cluster
 from tests.simulation.node import SimulatedNode
 from tests.support.memory_sets.memory_engine import MemoryEngine, StoredLog
 
-Steps: TypeAlias = Iterator[float]
+type Steps = Iterator[float]
 """The course of a fault: a generator that yields the seconds to wait before its next step."""
 
 BETWEEN: Final = (0.5, 1.0, 2.0, 4.0)

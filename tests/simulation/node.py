@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from twisted.internet.defer import Deferred, execute
 
@@ -65,7 +65,7 @@ amount."""
 _KEY = b"k" * 32
 
 
-Written: TypeAlias = Callable[[int, int, bytes], None]
+type Written = Callable[[int, int, bytes], None]
 
 
 class _ObservedOplog(FileOplog):

@@ -6,7 +6,7 @@ that the database had at that position, even if that part of the log was rolled 
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import json
 
@@ -14,7 +14,7 @@ from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, REMOVE, SET, VAL
 from nuntwist.database.json_values import to_json, version_of
 from nuntwist.interfaces import Received
 
-Picture: TypeAlias = dict[str, tuple[str, Any]]
+type Picture = dict[str, tuple[str, Any]]
 """The content of a database: maps each key to its version and value."""
 EMPTY: Final[Picture] = {}
 

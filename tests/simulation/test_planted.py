@@ -641,7 +641,7 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (run_queries_locally, "got a stale answer", plan("slow", base="pages", query_readers=3)),
     (
         take_calls_for_texts,
-        "'Call' is not (a container or )?iterable",  # Python 3.14 has the longer text.
+        "'Call' is not a container or iterable",
         PLANS["bursts"],
     ),
     (leave_a_timer, "delayed calls are left", QUIET),

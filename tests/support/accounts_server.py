@@ -56,7 +56,7 @@ def set_up_django() -> None:
     # handlers, so both are prevented.
     with mock.patch.dict(os.environ, variables, clear=True), mock.patch("time.tzset"):
         settings.LOGGING_CONFIG = None
-        settings.EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
+        settings.MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
         django.setup()
 
 

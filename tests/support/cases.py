@@ -8,18 +8,16 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
-
-T = TypeVar("T")
 
 CAMPAIGN = os.environ.get("NUNTWIST_CAMPAIGN", "") not in ("", "0")
 MORE = 50
 """The factor by which ``make campaign`` multiplies the number of random seeds."""
 
 
-def sample(cases: Iterable[T], most: int) -> list[T]:
+def sample[T](cases: Iterable[T], most: int) -> list[T]:
     """Return a sample of an exhaustive test's cases, or all of them in ``make campaign``.
 
     :param cases: all cases in order, such as each byte of a file or each step of a write.

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterable
 from enum import Enum
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from msgspec import NODEFAULT, inspect, structs
 
@@ -25,7 +25,7 @@ from nuntwist.server import replicas
 
 assert replicas, "it imports all that nodes send each other"
 
-Shapes: TypeAlias = dict[str, list[str]]
+type Shapes = dict[str, list[str]]
 """Maps each type's name to its layout, followed by its fields or enum values."""
 
 COMMAND = "python -m tests.support.message_shapes"

@@ -7,14 +7,14 @@ import subprocess
 
 import pytest
 
-OLDEST = (20, 19)
+OLDEST = 26
 
 
 def node_js() -> str:
     """Return the path of Node.js. The test is skipped where it is missing or too old."""
     path = shutil.which("node")
     if path is not None:
-        major, minor, *_ = subprocess.check_output([path, "--version"], text=True)[1:].split(".")
-        if (int(major), int(minor)) >= OLDEST:
+        major, *_ = subprocess.check_output([path, "--version"], text=True)[1:].split(".")
+        if int(major) >= OLDEST:
             return path
-    pytest.skip("the tests of the JavaScript client need Node.js 20.19 or later")
+    pytest.skip("the tests of the JavaScript client need Node.js 26 or later")

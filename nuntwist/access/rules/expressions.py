@@ -15,7 +15,7 @@ import sys
 import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 MAX_TEXT: Final = 4_096
 """The maximum length of an expression, in characters."""
@@ -103,7 +103,7 @@ class Scope(ABC):
         """Return the number of keys that a pattern matches after the request."""
 
 
-_Code: TypeAlias = Callable[[Scope], Any]
+type _Code = Callable[[Scope], Any]
 
 
 class Expression:
@@ -313,7 +313,7 @@ def _parse(text: str) -> ast.expr:
     except SyntaxError as error:
         hint = "write a field such as `from` as new['from'], and use and, or and not"
         raise ValueError(f"this is not an expression ({error.msg}); {hint}") from None
-    except (RecursionError, MemoryError):
+    except RecursionError, MemoryError:
         raise ValueError(f"an expression may have at most {MAX_DEPTH} levels") from None
     if not isinstance(tree, ast.List) or len(tree.elts) != 1:
         raise ValueError("this must be exactly one expression")

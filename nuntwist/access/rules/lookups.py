@@ -7,7 +7,7 @@ affected by a change of a key are found without scanning all watches.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from nuntwist.access.rules.templates import KeyForm
 from nuntwist.base.log_entry import INDEX, STAMP, VALUE, LogEntry
@@ -16,11 +16,11 @@ from nuntwist.database.json_values import parsed
 from nuntwist.database.ranges import matched_by
 from nuntwist.errors import SORTING, CommandError
 
-State: TypeAlias = str | int | float | bytes | None
+type State = str | int | float | bytes | None
 """The result of looking up a key or a field for an access condition. Strings and numbers stand for
 themselves. ``true``, ``false`` and ``null`` are kept as JSON text, because True equals 1 in Python.
 None stands for anything that cannot equal a constant, such as a missing field."""
-Path: TypeAlias = tuple[str, ...]
+type Path = tuple[str, ...]
 
 EXISTS: Final = b"exists"
 """The look-up result for a key that has a value, or for a pattern that matches at least one key."""

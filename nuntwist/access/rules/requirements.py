@@ -36,7 +36,7 @@ def listed_claims(rules: Rules, claims: Mapping[str, Any]) -> bytes:
         return b""
     try:
         text = stored_text({name: claims[name] for name in rules.claims if name in claims})
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         reason = b"a claim that the rules list is not a valid value"
         raise CommandError(reason, ErrorKind.UNAUTHORIZED) from None
     if len(text) > MAX_CLAIMS_BYTES:

@@ -219,7 +219,7 @@ class Expansion:
             found = self._named[base, anchor]
             for name in (step.replace("~1", "/").replace("~0", "~") for step in path):
                 found = found[int(name) if isinstance(found, list) else name]
-        except (LookupError, ValueError, TypeError):
+        except LookupError, ValueError, TypeError:
             raise _Unbounded("it refers to another document") from None
         if isinstance(found, dict) and id(found) not in self._bases:
             self._index(found, base)

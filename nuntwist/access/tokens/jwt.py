@@ -162,7 +162,7 @@ def _refuse_public_key(secret: bytes) -> None:
     for read in readers:
         try:
             read(secret)
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             continue
         raise CommandError(b"this is a public key, and so no secret: give it as PEM or as a JWK")
 

@@ -21,7 +21,7 @@ import hashlib
 import ipaddress
 import os
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import msgpack
 
@@ -29,7 +29,7 @@ from nuntwist.base.addresses import ip_address
 from nuntwist.base.clock import IClock
 from nuntwist.base.recent import Recent
 
-Login: TypeAlias = tuple[bytes, ...]
+type Login = tuple[bytes, ...]
 """The command of a login and its arguments."""
 FORGIVEN_SECONDS: Final = 6.0
 FIRST_PAUSE: Final = 0.5

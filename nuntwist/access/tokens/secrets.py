@@ -20,7 +20,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -53,7 +53,6 @@ TOO_MANY: Final = Error(
     limit=ALREADY_LOGGED,
 )
 
-V = TypeVar("V")
 _HASH = b"scrypt"
 _SEALED = b"sealed"
 _TAG: Final = b"$sealed$"
@@ -127,14 +126,14 @@ def unseal(stored: bytes, secret: bytes) -> bytes | None:
     try:
         key, sealed = _parse(_SEALED, secret, stored)
         return AESGCM(key).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], _TAG)
-    except (ValueError, InvalidTag):
+    except ValueError, InvalidTag:
         return None
 
 
 # -- checks ------------------------------------------------------------------------------------
 
 
-class Results(Generic[V]):
+class Results[V]:
     """Caches the results of a slow function; concurrent requests for a key share one call. False is
     not cached, so that wrong tokens cannot push out correct ones."""
 

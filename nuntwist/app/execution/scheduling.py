@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import TypeAlias, Unpack
+from typing import Unpack
 
 from msgspec import Raw, json
 
@@ -16,8 +16,8 @@ from nuntwist.client.values.unset import encode_arguments
 from nuntwist.errors import CommandError
 from nuntwist.signatures.function import Function
 
-JobReference: TypeAlias = Callable[..., object] | str
-JobArguments: TypeAlias = Mapping[str, object] | None
+type JobReference = Callable[..., object] | str
+type JobArguments = Mapping[str, object] | None
 
 
 class ScheduleOptions(Timed, total=False):

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from itertools import count, islice
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from sortedcontainers import SortedList
 
@@ -40,7 +40,7 @@ class QueuedJob(NamedTuple):
     runs_alone: bool
 
 
-_Lane: TypeAlias = OrderedDict[bytes, QueuedJob]
+type _Lane = OrderedDict[bytes, QueuedJob]
 """The due jobs that share one function and one client address, by
 key, in the order in which they became due."""
 
@@ -52,7 +52,7 @@ class JobQueue:
     """
 
     def __init__(self) -> None:
-        self.isolated = _Lane()
+        self.isolated: _Lane = OrderedDict()
         self._by_key: dict[bytes, QueuedJob] = {}
         self._not_due = SortedList[QueuedJob]()
         # The due jobs, by function name and then by the client address that scheduled them.
@@ -94,7 +94,7 @@ class JobQueue:
                 self.isolated[job.key] = job
             else:
                 lanes = self._lanes.setdefault(job.name, OrderedDict())
-                lanes.setdefault(job.charged_address, _Lane())[job.key] = job
+                lanes.setdefault(job.charged_address, OrderedDict())[job.key] = job
         return self._not_due[0].due if self._not_due else None
 
     def choose(

@@ -12,7 +12,7 @@ from msgspec import Raw
 from nuntwist.access.policy import Action, Principal
 from nuntwist.access.rules.lookups import Lookup
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.app.queries.pages import MAX_GROWTH, ItemT, PageOptions, PageRequest, ResultPage
+from nuntwist.app.queries.pages import MAX_GROWTH, PageOptions, PageRequest, ResultPage
 from nuntwist.base.log_entry import VALUE, LogEntry
 from nuntwist.base.time_limit import QUERY_REMEDY
 from nuntwist.client.calls.arguments import check_fields
@@ -79,7 +79,7 @@ class QueryContext(ReadContext):
                 raise UsageError(f"a query cannot call {name}(): use @app.transaction")
             super().__getattr__(name)
 
-    def paginate(
+    def paginate[ItemT](
         self,
         pattern: str,
         page: PageRequest,

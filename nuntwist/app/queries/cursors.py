@@ -65,7 +65,7 @@ class PageCursors:
     def _decrypt(self, cursor: str) -> bytes:
         try:
             padded = self._cipher.decrypt(urlsafe_b64decode(cursor), None)
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             reason = "the cursor does not belong to this query: begin again at the first page"
             raise wrong_parameters(reason, {"reason": "unknown_cursor"}) from None
         return padded.rpartition(_PADDING_START)[0]

@@ -8,7 +8,7 @@ grows too large, its result ends before ``until``, and the client subscribes to 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Final, Generic, TypeVar
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
@@ -17,8 +17,6 @@ from nuntwist.client.calls.options import Range
 MAX_PAGE_SIZE: Final = 100
 MAX_GROWTH: Final = 2
 """A page is split when it has more rows than this multiple of its ``size``."""
-
-ItemT = TypeVar("ItemT")
 
 
 class PageOptions(Range, total=False):
@@ -42,7 +40,7 @@ class PageRequest(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @dataclass
-class ResultPage(Generic[ItemT]):
+class ResultPage[ItemT]:
     """What ``context.paginate`` returns. Return it unchanged from the query function.
 
     :ivar items: the items, in the order of the query.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import math
 import re
+from annotationlib import Format
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypedDict, get_type_hints
 
@@ -135,7 +136,7 @@ class _Parameter:
         # evaluated, because they may be imported only for type checkers.
         def declaration() -> None: ...
 
-        first, *others = inspect.signature(function).parameters.values()
+        first, *others = _signature_of(function).parameters.values()
         own = [parameter for parameter in others if parameter.name == name]
         if not own or own[0].annotation is own[0].empty:
             raise TypeError(f"the parameter `{name}` of {function.__name__} needs a type hint")
@@ -160,6 +161,11 @@ class _Parameter:
         raise Refused(reason)
 
 
+def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Return a signature, although its hints may use names that only type checkers import."""
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
+
+
 def _refusal(reason: str, kind: str) -> Response:
     return Response(reason + "\n", status=_STATUSES.get(kind, 400))
 
@@ -181,7 +187,7 @@ def _check_function(function: Callable[..., Any], in_path: list[str]) -> None:
     if len(set(in_path)) < len(in_path):
         raise ValueError(f"the path of the route {name} repeats a parameter")
     try:
-        inspect.signature(function).bind("db", "request", **dict.fromkeys(in_path))
+        _signature_of(function).bind("db", "request", **dict.fromkeys(in_path))
     except TypeError:
         others = "".join(f", then `{parameter}`" for parameter in in_path)
         raise TypeError(

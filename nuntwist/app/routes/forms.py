@@ -49,7 +49,7 @@ def parse_form(body: bytes, content_type: str) -> Form:
         return _parse_multipart(body, options["boundary"].encode("ascii"))
     except RequestEntityTooLarge:
         raise Refused(f"a form may have {MAX_FIELDS:,} parts, each with short headers") from None
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise Refused("the body is not valid multipart/form-data") from None
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
-from typing import TYPE_CHECKING, Any, Final, TypeVar, get_type_hints
+from typing import TYPE_CHECKING, Any, Final, get_type_hints
 
 from msgspec import MsgspecError, json
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from nuntwist.app.routes.forms import Form
 
-_Value = TypeVar("_Value")
 MAX_RESPONSE: Final = 8 << 20
 """The size limit of the body of a response, in bytes."""
 WITHOUT_BODY: Final = (204, 304)
@@ -39,7 +38,7 @@ class MissingField(Refused, KeyError):
         return self.error.text
 
 
-class Fields(Mapping[str, _Value]):
+class Fields[Value](Mapping[str, Value]):
     """The headers of a request, its query parameters, cookies, form fields or files.
 
     A name that occurs several times yields its first value. A missing one raises ``KeyError``,
@@ -47,19 +46,19 @@ class Fields(Mapping[str, _Value]):
     """
 
     def __init__(
-        self, kind: str, pairs: Iterable[tuple[str, _Value]], normalise: Callable[[str], str] = str
+        self, kind: str, pairs: Iterable[tuple[str, Value]], normalise: Callable[[str], str] = str
     ) -> None:
         self._kind = kind
         self._normalise = normalise
-        self._values: dict[str, list[_Value]] = {}
+        self._values: dict[str, list[Value]] = {}
         for name, value in pairs:
             self._values.setdefault(normalise(name), []).append(value)
 
-    def get_all(self, name: str) -> list[_Value]:
+    def get_all(self, name: str) -> list[Value]:
         """Return all values of a name, in their order."""
         return list(self._values.get(self._normalise(name), ()))
 
-    def __getitem__(self, name: str) -> _Value:
+    def __getitem__(self, name: str) -> Value:
         values = self._values.get(self._normalise(name))
         if values is None:
             raise MissingField(f"the {self._kind} {name} is missing")
@@ -159,7 +158,7 @@ class Request:
         """
         try:
             return json.decode(self.body)
-        except (MsgspecError, ValueError, RecursionError):
+        except MsgspecError, ValueError, RecursionError:
             raise Refused("the body must be JSON") from None
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
@@ -28,7 +28,7 @@ _ENTRY_BYTES: Final = 200
 _GZIP_FORMAT: Final = 31
 _logger = Logger()
 
-Read: TypeAlias = Callable[[int, int], bytes]
+type Read = Callable[[int, int], bytes]
 """Reads a part of a file, given its offset and its length. It may raise OSError."""
 
 

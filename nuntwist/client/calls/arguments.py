@@ -9,17 +9,26 @@ from __future__ import annotations
 
 import inspect
 import math
+from annotationlib import Format
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, wraps
-from types import NoneType, UnionType
-from typing import Any, Final, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from types import NoneType
+from typing import (
+    Any,
+    Final,
+    Literal,
+    TypeAliasType,
+    TypeVar,
+    Union,
+    cast,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 from nuntwist.client.errors import WrongType
 from nuntwist.client.values import decoder, plain_scalar
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
-_Class = TypeVar("_Class", bound=type)
-_UNIONS: Final = (Union, UnionType)
 _SCALARS: Final = (str, int, float, bool, NoneType)
 
 
@@ -29,7 +38,7 @@ class _Parameter:
 
     def __init__(self, name: str, hint: Any) -> None:
         self._name = name
-        self._choices = get_args(hint) if get_origin(hint) in _UNIONS else (hint,)
+        self._choices = _choices_of(hint)
         self._takes_all = object in self._choices or Any in self._choices
         self._scalars = {choice for choice in self._choices if choice in _SCALARS}
         if float in self._scalars:
@@ -52,6 +61,15 @@ class _Parameter:
         # The message does not show the value, which may be a secret.
         wanted = " or ".join(map(_name_of, self._choices))
         raise WrongType(f"`{self._name}` takes {wanted}, not {_name_of(type(value))}")
+
+
+def _choices_of(hint: Any) -> tuple[Any, ...]:
+    """Return the members of a union, with aliases resolved. A type variable stands for anything."""
+    if isinstance(hint, TypeAliasType):
+        return _choices_of(hint.__value__)
+    if get_origin(hint) is Union:
+        return tuple(choice for member in get_args(hint) for choice in _choices_of(member))
+    return (Any if isinstance(hint, TypeVar) else hint,)
 
 
 def _fits(value: object, hint: Any) -> bool:
@@ -80,7 +98,8 @@ def _name_of(hint: Any) -> str:
 def _parameters(described: Any) -> dict[str, _Parameter]:
     """Return a checker for each parameter of a function, including the keywords that its
     ``**options`` accepts, or for each field of a ``TypedDict``."""
-    hints = get_type_hints(described)
+    # The result may name a type parameter of the method's class, which cannot be resolved here.
+    hints = get_type_hints(described, format=Format.FORWARDREF)
     hints.pop("return", None)
     options = inspect.isfunction(described) and inspect.getfullargspec(described).varkw
     found = _parameters(get_args(hints.pop(options))[0]) if options else {}
@@ -109,7 +128,7 @@ def check_value(name: str, hint: Any, value: object) -> object:
     return _Parameter(name, hint).take(value)
 
 
-def checked(function: _Function) -> _Function:
+def checked[Function: Callable[..., Any]](function: Function) -> Function:
     """Decorate a function so that each call checks its arguments against the type annotations. For
     the errors, see :func:`check_fields`."""
     names = inspect.getfullargspec(function).args
@@ -128,10 +147,10 @@ def checked(function: _Function) -> _Function:
         return await call(*args, **kwargs)
 
     wrapper = call_async if inspect.iscoroutinefunction(function) else call
-    return cast(_Function, wraps(function)(wrapper))
+    return cast(Function, wraps(function)(wrapper))
 
 
-def checked_methods(cls: _Class) -> _Class:
+def checked_methods[Class: type](cls: Class) -> Class:
     """Apply :func:`checked` to each public method of a class."""
     for name, member in list(vars(cls).items()):
         if inspect.isfunction(member) and not name.startswith("_"):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from nuntwist.client.driver import Backend
 from nuntwist.client.errors import Invalid, NuntwistError, WrongType
@@ -29,7 +29,7 @@ COMBINED_ELEMENTS: Final = 2_000
 at once, the node makes its watchers subscribe again. A key can be in several indexes, so a request
 with arrays also has no more writes than pipelining would send together."""
 
-Writes: TypeAlias = list[dict[str, Any]]
+type Writes = list[dict[str, Any]]
 """The parameters of several ``set`` requests."""
 
 

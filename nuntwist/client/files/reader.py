@@ -106,7 +106,7 @@ class AsyncFile:
     async def _download(self, offset: int) -> bytes:
         try:
             return await self._transfer.download(self._path, offset, self.info.size)
-        except (Forbidden, NotFound, Unauthorized):
+        except Forbidden, NotFound, Unauthorized:
             # The signature may have expired while the file was open.
             path, info, _ = await self._locate()
         if info.id != self.info.id:

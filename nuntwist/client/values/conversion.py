@@ -10,11 +10,11 @@ import dataclasses
 from collections import deque
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import Struct, structs
 
-FieldPath: TypeAlias = tuple[str, ...]
+type FieldPath = tuple[str, ...]
 """The names that lead to a field, without the positions in arrays."""
 
 

@@ -11,7 +11,7 @@ import marshal
 from collections.abc import Iterator
 from functools import lru_cache
 from types import NoneType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from nuntwist.client.values.hints import Survey
 from nuntwist.client.values.models import is_model
@@ -19,7 +19,6 @@ from nuntwist.client.values.models import is_model
 SCALARS: Final = frozenset([str, int, bool, NoneType])
 """The types whose values have no parts, and are encoded as they are."""
 _ARRAYS: Final = (list, tuple, set, frozenset)
-_Value = TypeVar("_Value")
 
 
 def loses_defaults(survey: Survey) -> bool:
@@ -27,7 +26,7 @@ def loses_defaults(survey: Survey) -> bool:
     return not survey.uses_pydantic and any(map(_class_defaults, survey.fields))
 
 
-def fill_defaults(value: _Value) -> _Value:
+def fill_defaults[Value](value: Value) -> Value:
     """Copy the defaults of each dataclass within a value to its instance, and return the value."""
     if _is_builtin(value):
         return value

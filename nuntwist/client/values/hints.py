@@ -8,7 +8,6 @@ recognised by the names of their modules and attributes, and are not imported.
 from __future__ import annotations
 
 import dataclasses
-import sys
 from collections.abc import Iterable, Mapping
 from enum import Enum
 from typing import (
@@ -21,7 +20,6 @@ from typing import (
     get_args,
     get_origin,
     get_type_hints,
-    is_typeddict,
 )
 
 from msgspec import Meta, Raw, Struct, UnsetType, structs
@@ -178,9 +176,6 @@ class Survey:
             self._need_msgspec(f"{name}{place}")
             self._visit_fields(kind)
         elif dataclasses.is_dataclass(kind) or _is_typed_collection(kind):
-            if is_typeddict(kind) and sys.version_info < (3, 12):
-                advice = "Pydantic needs the TypedDict of typing_extensions"
-                self._need_msgspec(f"{name}{place} ({advice})")
             self._visit_configuration(kind)
             self._visit_fields(kind)
 

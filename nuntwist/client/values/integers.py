@@ -8,21 +8,20 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from decimal import Decimal
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import MsgspecError, Raw, json
 
-T = TypeVar("T")
 MAX_ADDED_DIGITS: Final = 1 << 20
 """By how much a text may grow, given that the five bytes ``1e308`` stand for 309 digits."""
 _EXACT_FLOATS: Final = 2**53
 
 
-def decode_with_integers(decode: Callable[[Any], T], text: Any) -> T:
+def decode_with_integers[T](decode: Callable[[Any], T], text: Any) -> T:
     """Call a decoder of JSON text, and let it accept any whole number as an integer."""
     try:
         return decode(text)
-    except (MsgspecError, ValueError):
+    except MsgspecError, ValueError:
         rewritten = with_integers(text)
         if rewritten is None:
             raise
@@ -47,6 +46,6 @@ def with_integers(text: Any) -> bytes | None:
 
     try:
         value = json.Decoder(float_hook=rewrite).decode(text)
-    except (MsgspecError, ValueError):
+    except MsgspecError, ValueError:
         return None
     return json.encode(value) if is_changed else None

@@ -90,7 +90,7 @@ class Adapter:
         try:
             self._pydantic = import_module("pydantic")
             adapter_class = self._pydantic.TypeAdapter
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             raise TypeError("its constraints need Pydantic 2; install it, or use Meta") from None
         try:
             # Pydantic takes no configuration for a bare model or dataclass, so wrap the type.
@@ -182,7 +182,7 @@ def _path_of(error: Any, text: Any) -> list[str]:
     missing field. Pydantic's location also has the names of a union's members."""
     try:
         value = json.decode(text)
-    except (MsgspecError, RecursionError):
+    except MsgspecError, RecursionError:
         return []
     steps = list(error["loc"][1:])
     missing = [steps.pop()] if steps and error["type"].startswith("missing") else []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
@@ -48,7 +48,7 @@ class ClientIdentity(Struct, frozen=True, array_like=True, gc=False):
     login_index: int | None = None
 
 
-_Argument: TypeAlias = bytes | int | Write | Transaction | None
+type _Argument = bytes | int | Write | Transaction | None
 
 
 class _SentCall(Struct, array_like=True, omit_defaults=True, gc=False):
@@ -81,7 +81,7 @@ def decode_call(data: bytes) -> Call | None:
     """
     try:
         sent = _decode_call(data)
-    except (MsgspecError, UnicodeDecodeError, RecursionError):
+    except MsgspecError, UnicodeDecodeError, RecursionError:
         return None
     return Call(
         sent.operation,
@@ -156,7 +156,7 @@ class RequestCipher:
         """Return the request in clear text; None if it was altered in transit."""
         try:
             return _convert(message, self._cipher.decrypt) if message.encrypted else message
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return None
 
 

@@ -12,7 +12,7 @@ log, as in the rest of the package; one engine entry can carry many log indexes.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 from zlib import crc32
 
 from msgspec import MsgspecError, Struct, msgpack
@@ -31,7 +31,6 @@ CALL_SECONDS: Final = 2.0
 """How long a call to NATS or PostgreSQL may take, unless the server responds to probes."""
 WRITE_SECONDS: Final = 10.0
 """How long a write waits for NATS or PostgreSQL. A failover of JetStream takes up to 7 seconds."""
-_Kind = TypeVar("_Kind")
 
 
 class Contradiction(NodeError):
@@ -96,12 +95,12 @@ def checksum_of(data: bytes) -> int:
     return int.from_bytes(data[:4])
 
 
-def decode(data: bytes, kind: type[_Kind]) -> _Kind | None:
+def decode[Kind](data: bytes, kind: type[Kind]) -> Kind | None:
     """Decode an entry; None if it is damaged, or of another kind."""
     body = memoryview(data)[4:]
     try:
         return msgpack.decode(body, type=kind) if crc32(body) == checksum_of(data) else None
-    except (MsgspecError, UnicodeDecodeError):
+    except MsgspecError, UnicodeDecodeError:
         return None
 
 
@@ -128,8 +127,8 @@ class TimedLog:
         """Whether the server has responded to a probe after a time of the clock."""
         return bool(self._clock.seconds() - self._silence() > time)
 
-    def _timed(self, call: Deferred[_Kind]) -> Deferred[_Kind]:
-        def forget(outcome: _Kind) -> _Kind:
+    def _timed[Kind](self, call: Deferred[Kind]) -> Deferred[Kind]:
+        def forget(outcome: Kind) -> Kind:
             del self._running[call]
             return outcome
 
@@ -180,7 +179,9 @@ class TimedLog:
         return result.entries[0]
 
 
-def timed(call: Deferred[_Kind], clock: IClock, silence: Callable[[], float]) -> Deferred[_Kind]:
+def timed[Kind](
+    call: Deferred[Kind], clock: IClock, silence: Callable[[], float]
+) -> Deferred[Kind]:
     """Make a call to the engine fail with EngineUnavailable if it takes too long."""
     deadline = clock.seconds() + WRITE_SECONDS
     exceeded = 0.0  # The timeout that the call has exceeded, in seconds.
@@ -196,7 +197,7 @@ def timed(call: Deferred[_Kind], clock: IClock, silence: Callable[[], float]) ->
             exceeded = CALL_SECONDS if until_silent < until_deadline else WRITE_SECONDS
             call.cancel()
 
-    def ended(outcome: _Kind) -> _Kind:
+    def ended(outcome: Kind) -> Kind:
         cancel_timer(timer)
         if exceeded and isinstance(outcome, Failure) and outcome.check(CancelledError):
             raise EngineUnavailable(f"it has not responded within {exceeded:g} s")

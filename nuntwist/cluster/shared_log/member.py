@@ -535,7 +535,7 @@ class SharedLogMember:
                 if self.appender is not None and self._checkpoints.is_due:
                     await self._checkpoints.write(self.appender.epoch, self.own_epoch, self.confirm)
                     has_failed = False
-            except (StorageUnavailable, CommandError):
+            except StorageUnavailable, CommandError:
                 # This node was deposed, or the engine refuses writes. Both are reported elsewhere.
                 pass
             except EngineUnavailable as error:

@@ -23,7 +23,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from http.client import HTTPException
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from urllib.parse import parse_qsl, unquote, urlsplit
 from urllib.request import ProxyHandler, build_opener
 
@@ -39,7 +39,6 @@ from nuntwist.base.sockets import open_socket
 from nuntwist.errors import EngineRefuses, EngineUnavailable, StartError
 from nuntwist.interfaces import MAX_ENTRY, Engine, ISharedLog, ISharedLogKind, LogPage
 
-T = TypeVar("T")
 Json = dict[str, Any]
 
 OLDEST_SERVER: Final = (2, 12)
@@ -220,7 +219,7 @@ class _Connection:
             self._loop.call_soon_threadsafe(self._closing.set)
         self._thread.join(3)
 
-    def block(self, work: Callable[[], Awaitable[T]]) -> T:
+    def block[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Run a coroutine function in the thread, and wait for its result."""
 
         async def run() -> T:
@@ -228,7 +227,7 @@ class _Connection:
 
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result()
 
-    def call(self, work: Callable[[Client], Awaitable[T]]) -> Deferred[T]:
+    def call[T](self, work: Callable[[Client], Awaitable[T]]) -> Deferred[T]:
         """Run ``work`` in the asyncio thread through :meth:`attempt`, and return a Deferred with
         its result. Cancelling the Deferred does not stop the work, which continues until its own
         timeout."""
@@ -261,7 +260,7 @@ class _Connection:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def attempt(self, work: Callable[[Client], Awaitable[T]]) -> T:
+    async def attempt[T](self, work: Callable[[Client], Awaitable[T]]) -> T:
         """Call a function with the connected client, within ``CALL_TIMEOUT``.
 
         :raise EngineUnavailable: for any failure.
@@ -583,7 +582,7 @@ def _check_syncing(monitors: list[str]) -> Iterator[str]:
         try:
             with build_opener(ProxyHandler({})).open(f"{monitor}/varz", timeout=2) as response:
                 config = json.load(response)["jetstream"]["config"]
-        except (OSError, HTTPException, ValueError, LookupError, TypeError):
+        except OSError, HTTPException, ValueError, LookupError, TypeError:
             # One server that is down must not keep nodes from starting.
             yield f"The NATS server at {monitor} does not report its settings. {advice}"
         else:

@@ -29,7 +29,7 @@ from collections.abc import Callable, Generator
 from contextlib import closing
 from dataclasses import dataclass
 from queue import Empty, SimpleQueue
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
 import psycopg
@@ -51,8 +51,6 @@ from nuntwist.base.postgresql import (
 )
 from nuntwist.errors import EngineRefuses, EngineUnavailable, PostgresUnavailable, StartError
 from nuntwist.interfaces import Engine, ILossMarker, ISharedLog, ISharedLogKind, LogPage
-
-_T = TypeVar("_T")
 
 READ_BYTES: Final = 1 << 20
 """A read returns no more entries once their total size has reached this many bytes."""
@@ -470,8 +468,8 @@ class PostgresLog:
         self._connection.interrupt()
         self._listener.interrupt()
 
-    def _call(self, function: Callable[[], _T], needs_same_server: bool = True) -> Deferred[_T]:
-        result: Deferred[_T] = Deferred(self._cancel)
+    def _call[T](self, function: Callable[[], T], needs_same_server: bool = True) -> Deferred[T]:
+        result: Deferred[T] = Deferred(self._cancel)
         if self._closed.is_set():
             result.errback(EngineUnavailable("PostgreSQL: the connection is closed"))
         else:
@@ -515,7 +513,7 @@ class PostgresLog:
                 self._appended = 0
                 try:
                     connection.run(_CONFIRM, number=number)
-                except (psycopg.Error, EngineUnavailable):
+                except psycopg.Error, EngineUnavailable:
                     connection.close()
         connection.close()
 

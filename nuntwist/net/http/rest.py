@@ -142,7 +142,7 @@ def _value(request: Request) -> bytes:
     try:
         body.decode()
         return bytes(_raw(body))
-    except (MsgspecError, UnicodeDecodeError, RecursionError):
+    except MsgspecError, UnicodeDecodeError, RecursionError:
         raise Problem.of(
             ErrorKind.INVALID, 'the body must be a JSON value; a string needs quotes: "text"'
         ) from None

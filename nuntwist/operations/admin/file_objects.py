@@ -5,7 +5,7 @@ from __future__ import annotations
 import binascii
 from collections.abc import Awaitable
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from twisted.internet.defer import Deferred
 
@@ -26,7 +26,6 @@ from nuntwist.storage.backups.validation import is_name
 
 READ_BYTES: Final = 1 << 20
 """The maximum size of the chunk that ``files-read`` returns."""
-_Result = TypeVar("_Result")
 
 
 @dataclass(eq=False)
@@ -173,8 +172,8 @@ def _checked_id(name: bytes, file: bytes) -> str:
     return file.decode()
 
 
-def _start(work: Awaitable[_Result]) -> Deferred[_Result]:
-    async def run() -> _Result:
+def _start[Result](work: Awaitable[Result]) -> Deferred[Result]:
+    async def run() -> Result:
         try:
             return await work
         except StorageUnavailable as error:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Final, Literal, NoReturn, TypeAlias
+from typing import Final, Literal, NoReturn
 
 from msgspec import structs
 
@@ -27,7 +27,7 @@ from nuntwist.protocol.calls.requests import JobWrite, StagedSet, Write
 from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
 
-RequiredAction: TypeAlias = Literal["read", "create", "update", "set", "delete"]
+type RequiredAction = Literal["read", "create", "update", "set", "delete"]
 _RIGHTS: Final = {
     "read": Action.READ,
     "create": Action.WRITE,

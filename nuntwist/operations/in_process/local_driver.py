@@ -6,7 +6,7 @@ import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from msgspec import json
 from twisted.internet.defer import Deferred, DeferredList
@@ -33,9 +33,8 @@ from nuntwist.protocol.jsonrpc.encoding import error_fields, result_of
 from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.sessions.identity import JobRun
 
-CallFromThread: TypeAlias = Callable[[Callable[[], object]], object]
+type CallFromThread = Callable[[Callable[[], object]], object]
 """A thread-safe function that calls its argument in the reactor's thread."""
-_Result = TypeVar("_Result")
 
 
 class LocalDriver(LocalBackend):
@@ -218,7 +217,9 @@ class LocalDriver(LocalBackend):
 
         return await self._attempt(run_call)
 
-    async def _attempt(self, action: Callable[[LocalRequests], Awaitable[_Result]]) -> _Result:
+    async def _attempt[Result](
+        self, action: Callable[[LocalRequests], Awaitable[Result]]
+    ) -> Result:
         while self._closed_because is None and (self._is_open is None or self._is_open()):
             try:
                 if (requests := self._requests()) is None:

@@ -91,7 +91,7 @@ def resolve_upload(author: Author, database: StoredDatabase, write: Write) -> Wr
         return write
     try:
         file = _decode_upload(text).file
-    except (MsgspecError, ValueError, RecursionError):
+    except MsgspecError, ValueError, RecursionError:
         return write
     record = database.files.records.get(file.receipt.partition(".")[0])
     is_upload = file.merge and record is not None and record.key.encode() == write.key

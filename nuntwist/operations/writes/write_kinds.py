@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from nuntwist.access.policy import Action
 from nuntwist.database.json_values import merge, to_json, whole_number
@@ -19,7 +19,7 @@ from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.protocol.jsonrpc.methods import Method, transaction_method, write_method
 
-Compute: TypeAlias = Callable[[bytes | None, Write], bytes]
+type Compute = Callable[[bytes | None, Write], bytes]
 """Computes a new value. It takes the key's stored text (None if it has none) and the write, and
 returns the text to store or raises CommandError. A stored string may be bare or quoted, so work on
 decoded values: decode with ``json.decode(to_json(text))``, and encode with ``stored_text(value)``

@@ -56,5 +56,5 @@ def set_aside_lost_writes(config: NodeConfig, accepted: int) -> None:
 def _recorded_number(record: Path) -> int | None:
     try:
         return int(record.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None

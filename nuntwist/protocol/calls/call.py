@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntFlag
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct
 
 from nuntwist.access.policy import Action
 from nuntwist.errors import Error
 from nuntwist.protocol.calls.requests import Numbering, Transaction
-
-_Handler = TypeVar("_Handler", bound=Callable[..., Any])
 
 
 class Needs(IntFlag):
@@ -68,13 +66,13 @@ class DeclaredOperation:
         object.__setattr__(self, "awaits_log", self.reads and (self.writes or not self.sets_index))
 
 
-def operation(
+def operation[Handler: Callable[..., Any]](
     needs: Needs, right: Action | None = None, **properties: bool
-) -> Callable[[_Handler], _Handler]:
+) -> Callable[[Handler], Handler]:
     """Return a decorator that declares a method as the operation of the same name. The arguments
     are fields of :class:`DeclaredOperation`."""
 
-    def declare(handler: _Handler) -> _Handler:
+    def declare(handler: Handler) -> Handler:
         vars(handler)["operation"] = DeclaredOperation(handler, needs, right, **properties)
         return handler
 

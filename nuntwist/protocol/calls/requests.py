@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from hashlib import sha256
-from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from msgspec import Meta, Raw, Struct
 
@@ -16,7 +16,7 @@ MAX_WRITES: Final = 1_000
 TIMEOUT_MS: Final = 5000
 """The default time that a write waits for its write concern to be met, in milliseconds."""
 
-WriteSource: TypeAlias = Literal["classic", "json", "arbiter", "node"]
+type WriteSource = Literal["classic", "json", "arbiter", "node"]
 """Where a write comes from. :mod:`nuntwist.operations.writes.conventions` lists how writes from
 each source behave differently, for example in their version numbers."""
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from nuntwist.database.versions import ANY_VERSION
 from nuntwist.protocol.calls.requests import Write
@@ -20,7 +20,7 @@ from nuntwist.protocol.classic import messages
 from nuntwist.protocol.classic.fixed_texts import DATABASE_CREATED
 from nuntwist.protocol.classic.messages import Show, fixed, formatted, names
 
-Build: TypeAlias = Callable[..., tuple[str, tuple[Any, ...]]]
+type Build = Callable[..., tuple[str, tuple[Any, ...]]]
 """Maps the arguments of a command to the name and the arguments of the operation to call."""
 
 

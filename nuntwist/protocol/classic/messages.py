@@ -11,7 +11,7 @@ import dataclasses
 import json
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -30,8 +30,8 @@ from nuntwist.protocol.calls.results import (
 )
 from nuntwist.protocol.classic.fixed_texts import INVALID_AUTH, VALID_AUTH
 
-Messages: TypeAlias = Sequence[bytes]
-Show: TypeAlias = Callable[..., Messages]
+type Messages = Sequence[bytes]
+type Show = Callable[..., Messages]
 
 
 def fixed(text: bytes) -> Show:

@@ -10,7 +10,7 @@ word, which counts as missing.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from nuntwist.database.json_values import whole_number
 from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
@@ -19,7 +19,7 @@ from nuntwist.protocol.calls.call import INVALID, Call
 from nuntwist.protocol.classic.commands import BY_WORD, Argument, ArgumentKind, ClassicCommand
 from nuntwist.protocol.framing import is_text
 
-Value: TypeAlias = bytes | int
+type Value = bytes | int
 
 _LIMITS: Final = {
     ArgumentKind.VERSION: (VERSION_MIN, VERSION_MAX),

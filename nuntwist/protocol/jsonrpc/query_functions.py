@@ -27,7 +27,7 @@ def window_name(function: bytes, arguments: bytes) -> bytes:
     """
     try:
         fields = raw_fields(json.format(arguments, indent=-1))
-    except (MsgspecError, ValueError, RecursionError):
+    except MsgspecError, ValueError, RecursionError:
         raise wrong_parameters("`args` must be a JSON object") from None
     text = json.encode([function, sorted(fields.items())])
     # Subscribers share a run by this hash, so it must be long enough to resist collisions.

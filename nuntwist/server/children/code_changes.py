@@ -11,11 +11,10 @@ import inspect
 import os
 import sys
 from pathlib import Path
-from typing import TypeAlias
 
 from twisted.logger import Logger
 
-Sources: TypeAlias = tuple[tuple[str, bytes | None], ...]
+type Sources = tuple[tuple[str, bytes | None], ...]
 """The path and the digest of each source file. The digest of an unreadable file is None."""
 _logger = Logger()
 

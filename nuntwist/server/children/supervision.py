@@ -67,7 +67,7 @@ def parse_log_line(line: str) -> tuple[Logger, LogLevel, dict[str, Any]] | None:
             "log_kind": record.get("kind"),
         }
         return Logger(record["logger"]), LogLevel.lookupByName(record["level"]), event
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

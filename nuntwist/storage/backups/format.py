@@ -305,7 +305,7 @@ class ArchiveReader:
             index = int(fields["index"])
             release = fields["release"]
             source = _source(fields["source"], len(databases)) if "source" in fields else None
-        except (ValueError, KeyError, TypeError, AttributeError, ArithmeticError, RecursionError):
+        except ValueError, KeyError, TypeError, AttributeError, ArithmeticError, RecursionError:
             raise self._damaged("its header cannot be read") from None
         return ArchiveHead(str(created), index, str(release), databases, source)
 
@@ -323,7 +323,12 @@ class ArchiveReader:
             raise self._damaged("the length of a block does not match its entries")
         self._count += count
         known = self._stamps
-        shared = map(known.setdefault if len(known) < _SHARED_STAMPS else known.get, stamps, stamps)
+        shared = map(
+            known.setdefault if len(known) < _SHARED_STAMPS else known.get,
+            stamps,
+            stamps,
+            strict=True,
+        )
         keys = list(map(read, key_sizes))
         values = map(read, value_sizes)
         return list(

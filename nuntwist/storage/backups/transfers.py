@@ -8,7 +8,7 @@ next piece when the previous one is in the log. A transfer is aborted when it fa
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from twisted.logger import Logger
 
@@ -23,10 +23,7 @@ AT_ONCE = 4
 """How many backups may run at the same time. The same limit applies to restores."""
 
 
-_T = TypeVar("_T", bound=Backup | Restore)
-
-
-class Transfers(Generic[_T]):
+class Transfers[T: Backup | Restore]:
     """The running backups of a node, or its running restores.
 
     :param kind: ``backup`` or ``restore``, for error texts.
@@ -43,7 +40,7 @@ class Transfers(Generic[_T]):
         self._ended = ended
         self._clock = clock
         self._last = first_number - 1
-        self._under_way: dict[int, tuple[_T, Any]] = {}
+        self._under_way: dict[int, tuple[T, Any]] = {}
 
     def is_active(self) -> bool:
         """Whether any transfer is open."""
@@ -57,14 +54,14 @@ class Transfers(Generic[_T]):
         if len(self._under_way) >= AT_ONCE:
             raise CommandError(f"too many {self._kind}s at once".encode(), ErrorKind.RATE_LIMITED)
 
-    def add(self, transfer: _T) -> int:
+    def add(self, transfer: T) -> int:
         """Add a transfer; return its number."""
         self._last += 1
         timer = self._clock.callLater(IDLE_SECONDS, self._expire, self._last)
         self._under_way[self._last] = (transfer, timer)
         return self._last
 
-    def find(self, number: int) -> _T:
+    def find(self, number: int) -> T:
         """Find a transfer, and restart its timeout.
 
         :raise CommandError: if there is none with this number.

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import chain, filterfalse, islice
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from sortedcontainers import SortedList
 
@@ -46,7 +46,7 @@ clients can create keys, so the copy always finishes."""
 ENTRY_BYTES: Final = 32
 """The bytes that an entry takes in a partition, besides its key and value."""
 
-ChangedKeys: TypeAlias = defaultdict[int, set[bytes]]
+type ChangedKeys = defaultdict[int, set[bytes]]
 """Keys, grouped by shard number, because resizing one large Python set would block the reactor."""
 
 _key = itemgetter(KEY)

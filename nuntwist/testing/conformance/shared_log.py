@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import wraps
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from pytest_twisted import ensureDeferred
@@ -30,10 +30,8 @@ Connect = Callable[..., Engine]
 """A function that opens a new connection to the logs of the test's replica set. If it is given a
 suffix for the name, it connects to a separate replica set."""
 
-_Test = TypeVar("_Test", bound=Callable[..., Awaitable[None]])
 
-
-def on_reactor(test: _Test) -> _Test:
+def on_reactor[Test: Callable[..., Awaitable[None]]](test: Test) -> Test:
     """Decorate an ``async`` test so that it runs on the reactor, with a timeout."""
 
     @wraps(test)
@@ -41,7 +39,7 @@ def on_reactor(test: _Test) -> _Test:
         running: Any = test(self, **fixtures)
         await Deferred.fromCoroutine(running).addTimeout(PATIENCE, self.reactor)
 
-    marked: _Test = ensureDeferred(limited)
+    marked: Test = ensureDeferred(limited)
     return marked
 
 

@@ -263,7 +263,7 @@ def started(place: Path, port: int, *before: str) -> Iterator[subprocess.Popen[b
 def responds(port: int) -> bool:
     try:
         return post(("127.0.0.1", port), "ping") == "pong\n"
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return False
 
 

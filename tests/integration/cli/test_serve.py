@@ -29,7 +29,7 @@ from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.namespaces import private_network
 from tests.support.processes.ports import free_ports
 from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
-from tests.support.servers.debian import debian_root, require_containers, wheelhouse
+from tests.support.servers.debian import PYTHON, debian_root, require_containers, wheelhouse
 
 NUN_DB = (sys.executable, "-m", "nuntwist.cli")
 SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "ACCOUNTS_ORIGIN": ORIGIN}
@@ -349,11 +349,11 @@ def import_debian(podman: tuple[str, ...], tmp_path: Path) -> None:
         "tar", "-cf", archive, *(f"--exclude=./{path}" for path in unused), "-C", debian_root(), "."
     )
     (tmp_path / "usr/bin").mkdir(parents=True)
-    (tmp_path / "usr/bin/python").symlink_to("python3")
+    (tmp_path / "usr/bin/python").symlink_to(f"/opt/python/bin/{PYTHON}")
     run("tar", "-rf", archive, "-C", tmp_path, "./usr/bin/python")
     variables = ("PATH=/usr/sbin:/usr/bin", "PIP_NO_INDEX=1", "PIP_FIND_LINKS=/mnt")
     changes = (f"--change=ENV {variable}" for variable in variables)
-    run(*podman, "import", *changes, archive, "docker.io/library/python:3.11-slim")
+    run(*podman, "import", *changes, archive, "docker.io/library/python:3.15-slim")
 
 
 @pytest.mark.campaign

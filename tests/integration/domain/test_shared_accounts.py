@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import pytest
@@ -28,7 +28,6 @@ from tests.support.servers.postgresql import PASSWORD, Postgres, url_of
 LOGIN = "/accounts/login/"
 CODE = "/accounts/login/code/"
 _numbers = itertools.count(1)
-_Item = TypeVar("_Item")
 
 
 class SlowMail(Mail):
@@ -125,10 +124,10 @@ def site_of(count: int, **variables: str) -> Iterator[Site]:
         yield Site([f"http://{address}" for address in addresses], variables)
 
 
-def at_once(function: Callable[[_Item], Any], items: list[_Item]) -> list[Any]:
+def at_once[Item](function: Callable[[Item], Any], items: list[Item]) -> list[Any]:
     barrier = threading.Barrier(len(items))
 
-    def call(item: _Item) -> Any:
+    def call(item: Item) -> Any:
         barrier.wait()
         return function(item)
 

@@ -71,7 +71,7 @@ def fill(primary: Served) -> None:
 @contextmanager
 def running_crowd(release: Path, urls: list[str]) -> Iterator[Callable[[], None]]:
     """Yield a function that waits for a write of each client. At the end, they check their sums."""
-    command = ["node", "--experimental-websocket", release / CROWD, *urls]
+    command = ["node", release / CROWD, *urls]
     crowd: Any = subprocess.Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0)
 
     def wait_for_writes() -> None:

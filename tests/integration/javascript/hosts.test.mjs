@@ -71,7 +71,7 @@ afterEach(() => pages.splice(0).forEach((page) => page.close()));
 test("a missing global or an invalid setting causes an error that names the remedy", () => {
   const refuses = (settings, message, replaced) =>
     assert.throws(() => launch(replaced)(settings), { kind: "invalid", message });
-  refuses({ WebSocket: undefined }, /Node.js 22, or pass "WebSocket"/);
+  refuses({ WebSocket: undefined }, /pass "WebSocket"/);
   refuses({ getRandomValues: undefined }, /pass "getRandomValues"/);
   refuses({ getRandomValues: () => new Uint8Array(16).fill(1) }, /must fill its argument/);
   refuses({ storage: new Map() }, /getItem and setItem/);

@@ -13,13 +13,12 @@ import pytest
 
 from nuntwist.client import Admin
 from tests.support.memory_nodes.rules import BOARDS, CHAT
+from tests.support.node_js import node_js
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.replica_set import Nodes
 
 NODE = shutil.which("node")
 SECRET = "a-secret-of-signed-tokens-0123456789"
-OPTION = "--experimental-websocket"
-"""The option that enables WebSocket in Node.js 20. Later versions do not need it."""
 NESTED = """
 [keys."posts/{id}"]
 list = "anyone"
@@ -35,11 +34,7 @@ updated = "edited"
 
 @pytest.fixture(autouse=True)
 def needs_node() -> None:
-    if (
-        NODE is None
-        or subprocess.run([NODE, OPTION, "-e", "WebSocket"], capture_output=True).returncode
-    ):
-        pytest.skip("there is no Node with a WebSocket (version 20 or later)")
+    node_js()
 
 
 @pytest.mark.parametrize(
@@ -69,7 +64,7 @@ def test_each_javascript_test_script_passes_against_a_real_node(
         node.create("chat", "chat-token")
         Admin(f"http://{host}:{port}", USER, PASSWORD).set_rules("chat", CHAT + NESTED)
         done = subprocess.run(
-            [NODE, OPTION, "--test", str(Path(__file__).with_name(script))],
+            [NODE, "--test", str(Path(__file__).with_name(script))],
             env=os.environ | {"NUNTWIST_URL": f"http://{host}:{port}/", "NUNTWIST_SECRET": SECRET},
             capture_output=True,
             text=True,
@@ -85,7 +80,7 @@ def test_two_hundred_clients_survive_a_killed_primary_and_a_rolling_restart(tmp_
         primary = nodes.form()
         nodes.admin(primary, "create-db board board-token").close()
         nodes.wait_until_equal()
-        command = [str(NODE), OPTION, str(Path(__file__).with_name("crowd.mjs")), *urls]
+        command = [str(NODE), str(Path(__file__).with_name("crowd.mjs")), *urls]
         crowd: Any = subprocess.Popen(command, stdin=PIPE, stdout=PIPE, bufsize=0)
 
         def all_write() -> None:

@@ -66,8 +66,7 @@ def test_the_readme_lists_each_entry_point() -> None:
 def test_the_example_of_the_readme_runs_beside_old_peers(old_project: Path, tmp_path: Path) -> None:
     example = block(README, "js", "Example")
     output = tmp_path / "output"
-    # Node 20 has a WebSocket only with this option.
-    command = ["node", "--experimental-websocket", "visit.mjs"]
+    command = ["node", "visit.mjs"]
     environment = os.environ | {"TOKEN": "app-token", "NO_COLOR": "1"}
     with Process(tmp_path / "node") as node, output.open("w") as file:
         node.create("app", "app-token")

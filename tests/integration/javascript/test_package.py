@@ -249,8 +249,7 @@ def open_page(browser: Any) -> Iterator[Open]:
 def run_script(directory: Path, node: Process, name: str) -> None:
     shutil.copy(Path(__file__).with_name(name), directory)
     variables = {"NUNTWIST_URL": url_of(node), "NUNTWIST_AUTH": f"auth {USER} {PASSWORD}"}
-    # Node 20 has a WebSocket only with this option.
-    run(directory, "node", "--experimental-websocket", "--test", name, **variables)
+    run(directory, "node", "--test", name, **variables)
 
 
 def test_the_javascript_tests_of_the_react_hooks_pass(react: Path) -> None:

@@ -39,7 +39,7 @@ def test_watches_follow_the_rights_of_their_user(
         url = f"http://{host}:{port}"
         Admin(url, USER, PASSWORD).set_rules("rooms", RULES)
         done = subprocess.run(
-            [node_js(), "--experimental-websocket", "--test", str(script)],
+            [node_js(), "--test", str(script)],
             env=os.environ | {"NUNTWIST_URL": url, "NUNTWIST_RELEASE": release},
             capture_output=True,
             text=True,

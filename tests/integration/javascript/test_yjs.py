@@ -72,8 +72,7 @@ def test_the_javascript_tests_of_the_provider_pass_against_two_nodes(
             "PYTHON": sys.executable,
             "FOLDER": str(ROOT / "examples/programs/fold_notes.py"),
         }
-        # Node 20 has a WebSocket only with this option.
-        command = ["node", "--experimental-websocket", "--test", "yjs.test.mjs"]
+        command = ["node", "--test", "yjs.test.mjs"]
         print(run(project, *command, **variables))
 
 

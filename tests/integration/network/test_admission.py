@@ -76,7 +76,7 @@ def test_a_tls_handshake_that_does_not_complete_times_out(start: Start, tmp_path
     while good is None:
         try:
             good = Lines(over_tls(socket.create_connection(node.address("TCP"), LIMIT)))
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             # If the machine stalls for a second, this well-behaved client times out too. Count
             # that, and try again.
             late += 1

@@ -13,7 +13,6 @@ import re
 import socket
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import pytest
 
@@ -28,7 +27,6 @@ from tests.support.processes.harness import (
     frame,
 )
 
-T = TypeVar("T")
 EMPTY = "<Empty>"
 
 
@@ -52,7 +50,7 @@ class OverWebSocket:
     def handle(self, message: str) -> None:
         raise NotImplementedError
 
-    def until(self, look: Callable[[], T | None]) -> T:
+    def until[T](self, look: Callable[[], T | None]) -> T:
         """Handle messages until ``look`` returns a value. The socket's timeout limits the wait."""
         while (found := look()) is None:
             message = self.frames.text().decode()

@@ -72,7 +72,7 @@ def test_chromium_exchanges_compressed_messages_within_the_size_limit(
 @pytest.mark.skipif(shutil.which("node") is None, reason="Node is not installed")
 def test_node_js_exchanges_messages_within_the_size_limit(node: Process) -> None:
     script = f"console.log(JSON.stringify([await ({OPEN})({url_of(node)!r}), await ({TALK})()]))"
-    command = ["node", "--experimental-websocket", "--input-type=module", "-e", script]
+    command = ["node", "--input-type=module", "-e", script]
     variables = {**os.environ, "NODE_TLS_REJECT_UNAUTHORIZED": "0"}
     ended = subprocess.run(command, env=variables, capture_output=True, timeout=LIMIT, check=True)
     extensions, outcome = json.loads(ended.stdout)

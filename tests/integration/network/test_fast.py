@@ -57,7 +57,7 @@ class Pair:
         self.protocol = Recorder()
 
     @pytest_twisted.inlineCallbacks
-    def open(self) -> Generator[Deferred[Any], Any, None]:
+    def open(self) -> Generator[Deferred[Any], Any]:
         factory: Any = Factory.forProtocol(Recorder)
         factory.buildProtocol = lambda _: self.protocol
         endpoint = TCP4ServerEndpoint(
@@ -71,7 +71,7 @@ class Pair:
         assert isinstance(self.transport, FastTransport)
 
     @pytest_twisted.inlineCallbacks
-    def close(self) -> Generator[Deferred[Any], Any, None]:
+    def close(self) -> Generator[Deferred[Any], Any]:
         self.socket.close()
         yield self.protocol.lost
         yield self.port.stopListening()
@@ -87,7 +87,7 @@ class Pair:
 
 
 @pytest_twisted.inlineCallbacks
-def test_writes_arrive_in_order_when_the_socket_buffer_fills_up() -> Generator[Any, Any, None]:
+def test_writes_arrive_in_order_when_the_socket_buffer_fills_up() -> Generator[Any, Any]:
     pair, sender = Pair(), Sender()
     yield pair.open()
     pair.transport.attach_sender(sender)
@@ -108,9 +108,7 @@ def test_writes_arrive_in_order_when_the_socket_buffer_fills_up() -> Generator[A
 
 
 @pytest_twisted.inlineCallbacks
-def test_a_detached_sender_is_not_enabled_again_when_the_buffer_drains() -> Generator[
-    Any, Any, None
-]:
+def test_a_detached_sender_is_not_enabled_again_when_the_buffer_drains() -> Generator[Any, Any]:
     pair, sender = Pair(), Sender()
     yield pair.open()
     pair.transport.attach_sender(sender)
@@ -125,7 +123,7 @@ def test_a_detached_sender_is_not_enabled_again_when_the_buffer_drains() -> Gene
 
 
 @pytest_twisted.inlineCallbacks
-def test_a_close_first_sends_all_buffered_data() -> Generator[Any, Any, None]:
+def test_a_close_first_sends_all_buffered_data() -> Generator[Any, Any]:
     pair = Pair()
     yield pair.open()
     pair.transport.write(b"y" * LARGE)
@@ -139,7 +137,7 @@ def test_a_close_first_sends_all_buffered_data() -> Generator[Any, Any, None]:
 
 
 @pytest_twisted.inlineCallbacks
-def test_a_write_after_the_connection_is_lost_is_ignored() -> Generator[Any, Any, None]:
+def test_a_write_after_the_connection_is_lost_is_ignored() -> Generator[Any, Any]:
     pair, sender = Pair(), Sender()
     yield pair.open()
     pair.transport.attach_sender(sender)
@@ -155,7 +153,7 @@ def test_a_write_after_the_connection_is_lost_is_ignored() -> Generator[Any, Any
 
 
 @pytest_twisted.inlineCallbacks
-def test_after_a_half_close_the_transport_only_reads() -> Generator[Any, Any, None]:
+def test_after_a_half_close_the_transport_only_reads() -> Generator[Any, Any]:
     pair = Pair()
     yield pair.open()
     pair.transport.write(b"bye")
@@ -172,7 +170,7 @@ def test_after_a_half_close_the_transport_only_reads() -> Generator[Any, Any, No
 
 @pytest_twisted.inlineCallbacks
 def test_a_producer_is_paused_and_resumed_as_the_socket_buffer_fills_and_drains() -> Generator[
-    Any, Any, None
+    Any, Any
 ]:
     notifications: list[str] = []
 
@@ -204,7 +202,7 @@ def test_a_producer_is_paused_and_resumed_as_the_socket_buffer_fills_and_drains(
 
 
 @pytest_twisted.inlineCallbacks
-def test_the_listen_backlog_holds_two_hundred_connections() -> Generator[Any, Any, None]:
+def test_the_listen_backlog_holds_two_hundred_connections() -> Generator[Any, Any]:
     """The kernel must queue many connections while the node is too busy to accept them.
 
     If that queue (the listen backlog) is full, a client retries only after a second.
@@ -243,7 +241,7 @@ def test_a_node_works_on_a_reactor_other_than_epoll(start: Start) -> None:
 
 @pytest.mark.parametrize("read", ["doRead", "read_ready"])
 @pytest_twisted.inlineCallbacks
-def test_a_paused_transport_reads_nothing(read: str) -> Generator[Deferred[Any], Any, None]:
+def test_a_paused_transport_reads_nothing(read: str) -> Generator[Deferred[Any], Any]:
     pair = Pair()
     yield pair.open()
     transport = pair.transport

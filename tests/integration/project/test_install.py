@@ -77,7 +77,7 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
             shutil.copytree(ROOT / name, source / name, ignore=ignore)
         elif (ROOT / name).exists():
             shutil.copy(ROOT / name, source / name)
-    commands = INSTALL.replace("python3 ", f"{shlex.quote(sys.executable)} ")
+    commands = INSTALL.replace("python3.15 ", f"{shlex.quote(sys.executable)} ")
     commands = commands.replace("/opt/nuntwist", str(place / "venv"))
     quiet = "export PIP_QUIET=1 PIP_COMPILE=0 PIP_DISABLE_PIP_VERSION_CHECK=1\n"
     installed = run("sh", "-ec", quiet + commands, cwd=source)

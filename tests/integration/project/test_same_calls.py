@@ -131,7 +131,7 @@ def javascript(address: str, case: Case) -> Any:
     if shutil.which("node") is None:
         pytest.skip("Node.js is not installed")
     script = Path(__file__).with_name("same_calls.mjs")
-    command = ["node", "--experimental-websocket", script, address, json.dumps(case.call)]
+    command = ["node", script, address, json.dumps(case.call)]
     return json.loads(subprocess.check_output(command, timeout=LIMIT))
 
 

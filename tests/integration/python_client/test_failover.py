@@ -94,7 +94,7 @@ def test_all_clients_leave_a_primary_whose_machine_is_lost(
         urls.insert(0, urls.pop(primary))
         module = "tests.support.processes.counting_client"
         commands = {name: [sys.executable, "-m", module, name] for name in ADAPTERS}
-        node = ["node", "--experimental-websocket", "--input-type=module"]
+        node = ["node", "--input-type=module"]
         commands["javascript"] = [*node, "-e", JAVASCRIPT_COUNTER, DATABASE, TOKEN]
         ports = [process.address("HTTP")[1] for process in nodes.processes]
         balancers = [end.enter_context(closing(FaultProxy(ports[primary]))) for _ in commands]

@@ -58,7 +58,7 @@ LIMIT = 30.0
 TURN = 0.05
 """The maximum seconds that ``Watch`` counts for one reactor iteration. Any excess is treated as a
 stall of this process."""
-Steps = Generator[Deferred[Any], Any, None]
+Steps = Generator[Deferred[Any], Any]
 
 
 class Watch:

@@ -7,13 +7,13 @@ code with the indexes of a node.
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from tests.simulation.states import Picture
 
-Query: TypeAlias = dict[str, Any]
+type Query = dict[str, Any]
 """The parameters of a query, as they are sent. The pattern ends with ``*``."""
-Response: TypeAlias = int | list[tuple[str, object]]
+type Response = int | list[tuple[str, object]]
 """The result of a query: a count, or a list that has each key with its version and value, and each
 prefix of a shallow query with its count."""
 

@@ -138,7 +138,7 @@ class History:
 
     def __init__(self, order: Callable[[], float] | None = None) -> None:
         # The counter uses ``range`` because histories are pickled to be sent between processes, and
-        # Python 3.14 cannot pickle ``itertools.count``.
+        # Python cannot pickle ``itertools.count``.
         self._order: Callable[[], float] = order or iter(range(1, 1 << 62)).__next__
         self.operations: list[Operation] = []
 

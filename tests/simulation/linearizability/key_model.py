@@ -9,7 +9,7 @@ there is no value, and raises the version like ``set``.
 from __future__ import annotations
 
 import re
-from typing import Final, TypeAlias
+from typing import Final
 
 from tests.simulation.linearizability.history import (
     CONFLICT,
@@ -24,7 +24,7 @@ from tests.simulation.linearizability.history import (
     Response,
 )
 
-State: TypeAlias = tuple[bytes | None, int]
+type State = tuple[bytes | None, int]
 """The value and the version of a key."""
 
 NOTHING: Final[State] = (None, -1)

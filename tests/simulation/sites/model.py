@@ -14,16 +14,16 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 BASE: Final = 400
 """A ``set`` writes its unique number shifted left by this many bits. The sum of all increments fits
 into the lower bits, so a value shows both which ``set`` wrote it and which increments were
 added."""
 
-VersionVector: TypeAlias = Mapping[int, int]
+type VersionVector = Mapping[int, int]
 """For each replica id, the highest log index that a site has written or merged."""
-Id: TypeAlias = tuple[int, int]
+type Id = tuple[int, int]
 """The id of a write: its replica id and log index. A series of increments by one replica has the id
 of its first increment."""
 
@@ -51,7 +51,7 @@ class Entry(NamedTuple):
     renews: frozenset[Id] = frozenset()
 
 
-Entries: TypeAlias = frozenset[Entry]
+type Entries = frozenset[Entry]
 
 
 class Held(NamedTuple):

@@ -18,7 +18,7 @@ import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Protocol, Self, TypeAlias
+from typing import Any, Protocol, Self
 
 from nuntwist.operations.watches import MAX_VISITOR_PATTERNS
 from tests.support.processes.harness import CLOSE, PING, PONG, frame, frames_in
@@ -28,9 +28,9 @@ HONEST, HOSTILE = "127.2.0.1", "127.3.0.1"
 PATIENCE = 60.0
 """The clients' socket timeout, in seconds."""
 
-Call: TypeAlias = tuple[str, Mapping[str, object]]
+type Call = tuple[str, Mapping[str, object]]
 """A method and its parameters."""
-Outcomes: TypeAlias = Counter[str]
+type Outcomes = Counter[str]
 
 _HANDSHAKE = (
     b"GET /v1/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"

@@ -65,7 +65,7 @@ class Authority:
         ends: datetime.timedelta = DAY,
     ) -> x509.CertificateBuilder:
         now = datetime.datetime.now(datetime.UTC)
-        # Since Python 3.13, the default SSL context rejects certificates that lack the authority
+        # The default SSL context rejects certificates that lack the authority
         # and subject key identifiers, which RFC 5280 requires.
         issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         subject = x509.SubjectKeyIdentifier.from_public_key(key.public_key())

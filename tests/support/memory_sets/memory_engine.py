@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from twisted.internet.defer import Deferred
 from zope.interface import implementer
@@ -16,7 +16,6 @@ from nuntwist.errors import EngineRefuses, EngineUnavailable
 from nuntwist.interfaces import MAX_ENTRY, Engine, ILossMarker, ISharedLog, LogPage
 
 PAGE_BYTES: Final = 1 << 20
-_Result = TypeVar("_Result")
 
 
 @dataclass(eq=False)
@@ -138,14 +137,14 @@ class _Log:
     is_set: bool = False
     accepted: int = 0
 
-    def _call(self, action: Callable[[], _Result], seconds: float = 0.0) -> Deferred[_Result]:
-        engine, done = self.engine, Deferred[_Result]()
+    def _call[Result](self, action: Callable[[], Result], seconds: float = 0.0) -> Deferred[Result]:
+        engine, done = self.engine, Deferred[Result]()
 
         def run() -> None:
             result = action()
             engine.send(self.name, self.clock, lambda: response(result))
 
-        def response(result: _Result) -> None:
+        def response(result: Result) -> None:
             if not done.called:
                 done.callback(result)
 

@@ -125,7 +125,7 @@ class Watcher(threading.Thread):
                 while line := client.line():
                     if line.startswith(f"changed {SHARED} ".encode()) and line.endswith(b"\n"):
                         self.seen = int(line.split()[-1])
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             return
 
 
@@ -152,7 +152,7 @@ class SnapshotTaker(threading.Thread):
                 for text in self._texts:
                     if admin.ask(text) == [OK]:
                         self.taken += 1
-        except (OSError, AssertionError):
+        except OSError, AssertionError:
             return
 
 

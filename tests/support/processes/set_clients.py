@@ -80,7 +80,7 @@ class Client:
             try:
                 while not self._stopped.is_set():
                     self.turn(client)
-            except (OSError, AssertionError):
+            except OSError, AssertionError:
                 self.lost()
             except Exception as error:  # for example, an unexpected response
                 self.failed = error

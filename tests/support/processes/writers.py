@@ -277,7 +277,7 @@ class Writer(threading.Thread):
                 while self.resting and not self.stopping and self.node.child is not None:
                     time.sleep(PAUSE)
             self.take(leave=0)
-        except (OSError, HTTPException, AssertionError):
+        except OSError, HTTPException, AssertionError:
             # The connection was lost. Responses that arrived before that still count.
             self.take_the_rest()
 
@@ -341,7 +341,7 @@ class LineWriter(Writer):
         try:
             while self._expected:
                 self.note(self.response())
-        except (OSError, AssertionError, AttributeError):
+        except OSError, AssertionError, AttributeError:
             # The connection has ended. AttributeError means that it was never established.
             return
 

@@ -19,8 +19,9 @@ import pytest
 CHECKOUT = Path(__file__).parents[3]
 BOOT_DEBIAN = Path(__file__).with_name("boot-debian")
 CACHE = Path("/var/cache/nuntwist-tests")
-PROGRAMS = ("debootstrap", "systemd-nspawn", "podman", "buildah", "crun", "rsync")
+PROGRAMS = ("debootstrap", "systemd-nspawn", "podman", "buildah", "crun", "rsync", "micromamba")
 PACKAGES = "caddy,curl"
+PYTHON = "python{}.{}".format(*sys.version_info)
 
 
 def require_containers() -> None:
@@ -38,25 +39,38 @@ def require_containers() -> None:
 
 
 def debian_root() -> Path:
-    """Return a root file system of the host's Debian release, with systemd, Python and Caddy.
+    """Return a root file system of the host's Debian release, with systemd and Caddy. Its
+    folder ``/opt/python`` has the version of Python that runs the tests.
 
     The first call on a machine takes minutes. All checkouts share the result, so do not change it.
     """
-    recipe = BOOT_DEBIAN.read_bytes() + PACKAGES.encode()
+    recipe = BOOT_DEBIAN.read_bytes() + (PACKAGES + PYTHON).encode()
     directory = CACHE / f"debian-{hashlib.sha256(recipe).hexdigest()[:12]}"
     directory.mkdir(parents=True, exist_ok=True)
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (directory / "base").exists():
             _run("env", f"PACKAGES={PACKAGES}", BOOT_DEBIAN, "make", directory)
+        _install_python(directory / "base")
     return directory / "base"
+
+
+def _install_python(root: Path) -> None:
+    """Add Python as docs/install.md says, unless the root file system has it."""
+    link = root / "usr/local/bin" / PYTHON
+    if link.is_symlink():
+        return
+    prefix = (f"--prefix={root}/opt/python", "--relocate-prefix=/opt/python", "--always-copy")
+    package = ("--override-channels", "-c", "conda-forge", PYTHON.replace("python", "python="))
+    _run("micromamba", "create", "--yes", "--quiet", *prefix, *package)
+    link.symlink_to(f"/opt/python/bin/{PYTHON}")
 
 
 @functools.cache
 def wheelhouse() -> Path:
     """Return a folder with this checkout's wheel and all that ``nuntwist[accounts,s3]`` needs.
 
-    The wheels are for Debian's Python. The folder is removed when this process ends.
+    The folder is removed when this process ends.
     """
     directory = Path(tempfile.mkdtemp(prefix="nuntwist-wheels-"))
     atexit.register(shutil.rmtree, directory)
@@ -68,8 +82,7 @@ def wheelhouse() -> Path:
             (source / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(CHECKOUT / name, source / name)
     wheels = directory / "wheels"
-    pip = (sys.executable, "-m", "pip", "--python", "/usr/bin/python3")
-    _run(*pip, "wheel", "--wheel-dir", wheels, f"{source}[accounts,s3]")
+    _run(sys.executable, "-m", "pip", "wheel", "--wheel-dir", wheels, f"{source}[accounts,s3]")
     return wheels
 
 

@@ -101,9 +101,9 @@ class LightPage:
         while allowance > 0 and not self.is_closed:
             try:
                 data = self.line.recv(allowance)
-            except (BlockingIOError, ssl.SSLWantReadError):
+            except BlockingIOError, ssl.SSLWantReadError:
                 return
-            except (ConnectionError, ssl.SSLEOFError):
+            except ConnectionError, ssl.SSLEOFError:
                 data = b""
             self.is_closed = not data
             allowance -= len(data)

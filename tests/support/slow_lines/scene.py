@@ -237,7 +237,7 @@ class Scene:
             assert screen.stdout is not None
             display = f"DISPLAY=:{int(screen.stdout.readline())}"
             return ["env", display, _program("MiniBrowser", *map(str, installed)), page]
-        return [_program("node"), "--experimental-websocket", "--no-warnings", "run.js", url, watch]
+        return [_program("node"), "--no-warnings", "run.js", url, watch]
 
     def _run(self, *command: str, stdout: int | None = None) -> subprocess.Popen[bytes]:
         """Start a program, which is killed with its children at the end of the scene."""

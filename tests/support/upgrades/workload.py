@@ -135,7 +135,7 @@ def _running_clients(release: Path, urls: list[str]) -> Iterator[list[subprocess
     """Run the programs with the Python clients and the JavaScript clients of a release."""
     commands = [
         [sys.executable, HERE / "old_clients.py", *urls],
-        ["node", "--experimental-websocket", HERE / "old_clients.mjs", release, *urls],
+        ["node", HERE / "old_clients.mjs", release, *urls],
     ]
     environment = clean_environment(PYTHONPATH=str(release))
     with ExitStack() as stack:

@@ -206,7 +206,7 @@ def test_development_prints_codes_without_limits_on_any_port(
 
 
 def test_the_mail_server_is_greeted_with_the_domain(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(settings, "EMAIL_BACKEND", "django.core.mail.backends.smtp.EmailBackend")
+    monkeypatch.setattr(settings, "MAILERS", {"default": {"OPTIONS": {"host": "smtp.test"}}})
     with mock.patch("smtplib.SMTP") as smtp:
         Browser("10.0.0.1").ask("ann@a.test")
     assert smtp.call_args.kwargs["local_hostname"] == "app.test"

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from select import select
 from subprocess import PIPE
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 import yaml
@@ -39,8 +39,8 @@ NOTIFICATIONS = ("changes", "message", "ended", "event")
 ARITY = {"command": 1, "get": 1, "remove": 1, "update": 1, "watch": 1, "listen": 1}
 """The number of arguments before the options of a method, where it is not 2."""
 
-Event: TypeAlias = list[Any]
-Client: TypeAlias = Callable[[list[Any]], list[Event]]
+type Event = list[Any]
+type Client = Callable[[list[Any]], list[Event]]
 
 
 # -- the script ----------------------------------------------------------------------------------

@@ -168,7 +168,7 @@ class Trial:
             options.setdefault("limit", 9)
         try:
             result = self.call(surface, call, arguments, options)
-        except (Timeout, WriteTimeout):
+        except Timeout, WriteTimeout:
             return f"timed out at {self.node.clock.seconds():.0f}"
         except (NuntwistError, ZeroDivisionError) as error:
             return f"refused: {error}"

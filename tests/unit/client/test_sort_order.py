@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal
-from typing import Annotated, Any, Generic, NewType, Optional, Required, TypedDict, TypeVar
+from typing import Annotated, Any, NewType, Optional, Required, TypedDict
 
 import pytest
 from msgspec import Meta, Struct
@@ -30,7 +30,6 @@ from tests.support.memory_nodes.rules import Site
 
 __all__ = ["node"]
 
-T = TypeVar("T")
 Money = NewType("Money", Decimal)
 AsNumber = Annotated[Decimal, PlainSerializer(float)]
 
@@ -42,7 +41,7 @@ class Item:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     content: T | None
 
 

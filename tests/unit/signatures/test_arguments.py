@@ -5,7 +5,7 @@ import sys
 import typing
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NewType
 
 import annotated_types
 import attrs
@@ -26,7 +26,6 @@ from nuntwist.signatures.function import Function
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.rules import Site
 
-T = TypeVar("T")
 Small = Annotated[int, Meta(le=9)]
 
 
@@ -90,7 +89,7 @@ class PairWithField(NamedTuple):
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     n: T
 
 
@@ -127,7 +126,7 @@ class Order(BaseModel, extra="forbid"):
 
 
 class Tree(BaseModel):
-    children: list["Tree"] = []
+    children: list[Tree] = []
 
 
 GOOD, BAD = {"n": 1}, {"n": -1}
@@ -233,7 +232,6 @@ def test_a_parameter_with_an_unsupported_declaration_is_refused(declared: Any) -
         Function(taking(*declared))
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="Pydantic 1 needs an older Python")
 def test_pydantic_1_is_refused() -> None:
     from pydantic import v1
 

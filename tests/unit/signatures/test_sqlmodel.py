@@ -17,7 +17,7 @@ from tests.support.memory_nodes.plugins import node_with
 
 class Team(SQLModel, table=True):
     id: int | None = Field(default=None, primary_key=True)
-    players: list["Player"] = Relationship(back_populates="team")
+    players: list[Player] = Relationship(back_populates="team")
 
 
 class Profile(SQLModel):

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from fractions import Fraction
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, TypeAliasType, TypeVar
 from uuid import UUID, uuid4
 
 import attrs
@@ -13,7 +13,7 @@ import pytest
 from msgspec import Raw, Struct, defstruct
 from pydantic import BaseModel, Field, Json, RootModel, SecretStr, create_model, field_serializer
 from twisted.logger import capturedLogs
-from typing_extensions import TypeAliasType, TypedDict
+from typing_extensions import TypedDict
 
 from nuntwist.app import App, Context, Response
 from nuntwist.client.database import Entries
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     item: T
 
 
@@ -48,7 +48,7 @@ class Patch(BaseModel):
     name: str | None = None
     bio: str | None = None
     tags: list[str] = Field(default_factory=list)
-    partner: "Patch | None" = None
+    partner: Patch | None = None
 
 
 @pytest.mark.parametrize("path", ["merge", "transaction", "edit", "edit_later"])
@@ -150,7 +150,7 @@ class StoredStruct(PublicStruct, frozen=True):
 
 class PublicDict(TypedDict):
     name: str
-    friend: "NotRequired[PublicDict]"
+    friend: NotRequired[PublicDict]
 
 
 @attrs.define
@@ -158,11 +158,11 @@ class PublicAttrs:
     name: str
 
 
-class Single(NamedTuple, Generic[T]):
+class Single[T](NamedTuple):
     item: T
 
 
-class Page(BaseModel, Generic[T]):
+class Page[T](BaseModel):
     item: Sequence[T]
 
 
@@ -203,7 +203,7 @@ class Price(BaseModel):
 NAME = {"name": "a"}
 ROW: Any = {"name": "a", "secret": "s"}
 STORED = [ROW, Stored(**ROW), Open(**ROW), StoredData(**ROW), StoredStruct(**ROW), encode(ROW)]
-Nested = TypeAliasType("Nested", "Public | list[Nested]")
+type Nested = "Public | list[Nested]"
 
 
 def filtered(hint: Any, value: object) -> Any:
@@ -332,7 +332,7 @@ def test_an_unsupported_return_type_is_refused_at_load(hint: Any) -> None:
 
 
 class Left(BaseModel):
-    item: "Left | Right | None" = None
+    item: Left | Right | None = None
 
 
 class Right(Left):
@@ -341,7 +341,7 @@ class Right(Left):
 
 class Branch(BaseModel):
     kind: Literal["a"]
-    item: "Annotated[Branch | Twig, Field(discriminator='kind')] | None"
+    item: Annotated[Branch | Twig, Field(discriminator="kind")] | None
 
 
 class Twig(BaseModel):

@@ -181,7 +181,7 @@ def decode_members(value: bytes | None) -> Membership:
     set."""
     try:
         saved = json.decode(value or b"", type=_Stored)
-    except (MsgspecError, RecursionError):
+    except MsgspecError, RecursionError:
         return Membership()
     members = {int(node, 16): address for node, address in saved.members.items()}
     removed = tuple(int(node, 16) for node in saved.removed)

@@ -130,7 +130,7 @@ def decode(data: bytes, name: str) -> list[Snapshot]:
         raise CorruptData(name, 0, "it does not match its checksum")
     try:
         return [_snapshot(json.loads(line)) for line in body.splitlines()]
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+    except ValueError, KeyError, TypeError, AttributeError, RecursionError:
         raise CorruptData(name, 0, "a field is missing or invalid") from None
 
 

@@ -8,9 +8,7 @@ from dataclasses import dataclass
 from itertools import count, product
 from random import Random
 from string import ascii_lowercase, digits
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 NAME: Final = b"@"
 """A placeholder in a repeated part of a message. Each repetition replaces it with a different
@@ -52,7 +50,7 @@ class Grammar:
         self._filled = filled
         self._share = share
 
-    def one_of(self, *options: T) -> T:
+    def one_of[T](self, *options: T) -> T:
         """Choose a random option. For a given seed, the choice is the same whichever slots are
         filled."""
         return self._rng.choice(options)

@@ -51,7 +51,7 @@ def values_of(hint: Any) -> st.SearchStrategy[Any]:
     return st.builds(hint, **{name: values_of(its) for name, its in get_type_hints(hint).items()})
 
 
-MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(map(values_of, PeerMessage.__subclasses__()))
+MESSAGES: st.SearchStrategy[PeerMessage] = st.one_of(*map(values_of, PeerMessage.__subclasses__()))
 POSITION = Position(Epoch(1, 1), 1)
 
 

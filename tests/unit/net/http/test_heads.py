@@ -56,10 +56,7 @@ def traced_memory() -> int:
     hundred copies of that name, depending on the addresses that they happen to get.
     """
     gc.collect()
-    if sys.version_info >= (3, 13):
-        sys._clear_internal_caches()
-    else:
-        sys._clear_type_cache()
+    sys._clear_internal_caches()
     return tracemalloc.get_traced_memory()[0]
 
 

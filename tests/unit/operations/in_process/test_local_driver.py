@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -21,7 +21,6 @@ from tests.support.memory_nodes.rules import token_of
 from tests.support.memory_nodes.signed_tokens import SECRET
 from tests.support.memory_nodes.threads import LIMIT
 
-T = TypeVar("T")
 LARGE = "x" * 8_900
 RULES = 'auth.growth = "10000/day"\n[keys."open/{id}"]\nread = "anyone"\nwrite = "anyone"'
 
@@ -52,14 +51,14 @@ class Rig:
         self.drivers.append(driver)
         return Database(ThreadDriver(driver, self.actions.put), job_id="id", attempt=1)
 
-    def finish(self, future: Future[T]) -> T:
+    def finish[T](self, future: Future[T]) -> T:
         future.add_done_callback(lambda _: self.actions.put(lambda: None))
         while not future.done():
             self.actions.get(timeout=LIMIT)()
             self.node.clock.advance(0)
         return future.result()
 
-    def run(self, function: Callable[..., T], *args: Any, **options: Any) -> T:
+    def run[T](self, function: Callable[..., T], *args: Any, **options: Any) -> T:
         return self.finish(self.pool.submit(function, *args, **options))
 
 

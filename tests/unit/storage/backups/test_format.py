@@ -325,8 +325,7 @@ def test_the_error_for_a_hostile_header_is_one_short_ascii_line(form: object) ->
         (b'{"key": "$$token", "value": 1}', "the value must be a string"),
         (b'{"key": "$$token", "value": "<hidden>"}', "the secret is hidden"),
         (b'{"key": "k", "value": 1e999}', "in the range of a double"),
-        # Older Pythons hit their recursion limit here. Python 3.14 can parse this many levels, so
-        # there the node's own nesting limit refuses the value.
+        # The size of the stack decides whether the parser or the node's own limit refuses this.
         (b'{"key": "k", "value": ' + b"[" * 100_000 + b"]" * 100_000 + b"}", "(recursion|levels)"),
         (b'{"key": "k", "value": "v", "verison": 1}', "unknown field `verison`"),
         (b'{"key": "k", "value": "v", "version": true}', "Expected `int`.*version"),

@@ -1,6 +1,6 @@
 # Serves the application on $PORT. Set NUN_USER and NUN_PWD.
 # Mount a volume at /data, unless NUN_OPLOG keeps the data in PostgreSQL.
-FROM docker.io/library/python:3.11-slim
+FROM docker.io/library/python:3.15-slim
 ENV PATH=/opt/venv/bin:$PATH PYTHONUNBUFFERED=1
 WORKDIR /app
 COPY requirements.txt *.whl ./

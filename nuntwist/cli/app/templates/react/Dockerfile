@@ -1,4 +1,4 @@
-FROM docker.io/library/node:24-slim AS pages
+FROM docker.io/library/node:26-slim AS pages
 WORKDIR /app
 COPY package*.json *.tgz ./
 RUN npm install --no-audit --no-fund
