@@ -91,7 +91,7 @@ class Machine(NamedTuple):
 
 
 MACHINES = (
-    Machine(256, 45_000, 150),
+    Machine(256, 55_000, 150),
     Machine(512, 250_000, 1_200),
 )
 LARGER_MACHINE = Machine(2048, 1_500_000, 7_000)

@@ -36,8 +36,6 @@ MINIMUM_POOLS: Final = 24 * MIB
 """What the pools of a very small machine need beyond their share, to hold one large request."""
 APP_PROCESS_MEMORY: Final = 128 * MIB
 """The most that is left for an application process, which suffices for several large SDKs."""
-MIN_APP_PROCESS_MEMORY: Final = 44 * MIB
-"""The least that is left for it. With less, the processes would not fit on 256 MiB."""
 ACCOUNTS_MEMORY: Final = 56 * MIB
 """The memory of an accounts server that issues tokens, without the files that it has mapped."""
 ACCOUNTS_BURST: Final = 14 * MIB
@@ -232,7 +230,7 @@ def with_accounts_server(programs: str) -> str:
 def _empty_processes(total: int, has_app_process: bool, has_accounts: bool) -> int:
     memory = PROCESS_MEMORY
     if has_app_process:
-        memory += min(APP_PROCESS_MEMORY, max(MIN_APP_PROCESS_MEMORY, total // 8))
+        memory += min(APP_PROCESS_MEMORY, total // 8)
     if has_accounts:
         memory += ACCOUNTS_MEMORY
     return memory

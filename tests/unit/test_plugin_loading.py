@@ -38,6 +38,15 @@ def test_a_wrong_method_is_named(name: str, value: object, sentence: str) -> Non
         verify_plugin(IElection, election, "It")
 
 
+def test_a_method_may_have_hints_that_only_type_checkers_import() -> None:
+    code = compile("def stop() -> Deferred[None]: ...", "plugin.py", "exec", dont_inherit=True)
+    names: dict[str, Any] = {}
+    exec(code, names)
+    election = Unopposed(LoneVoter())
+    election.stop = names["stop"]
+    verify_plugin(IElection, election, "It")
+
+
 def test_a_forgotten_return_is_named() -> None:
     with pytest.raises(StartError, match="is None; the plugin must return an IElection"):
         verify_plugin(IElection, None, "It")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import select
 import socket
+import sys
 import threading
 from collections.abc import Generator
 from typing import Any
@@ -17,8 +18,9 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
-from nuntwist.net.fast_reactor import FastTransport
-from nuntwist.net.listeners import ListeningReactor
+from nuntwist.net.connection_limits import PolicySettings
+from nuntwist.net.fast_reactor import FastPort, FastTransport
+from nuntwist.net.listeners import ListeningReactor, limit_socket_buffers
 from nuntwist.sessions.session import takes_nothing
 from nuntwist.testing import MemoryNode
 from tests.support.processes.fixtures import Start
@@ -254,3 +256,16 @@ def test_a_paused_transport_reads_nothing(read: str) -> Generator[Deferred[Any],
     getattr(transport, read)()
     assert (pair.protocol.received, transport in transport.reactor.getReaders()) == (b"x", True)
     yield pair.close()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the socket options of Linux")
+@pytest_twisted.ensureDeferred
+async def test_the_kernel_limits_unsent_output_whichever_constants_python_has() -> None:
+    tcp_notsent_lowat = 25
+    port = FastPort(0, Factory.forProtocol(Protocol), interface="127.0.0.1", reactor=reactor)
+    port.startListening()
+    try:
+        limit_socket_buffers(port, PolicySettings(socket_unsent=16_000))
+        assert port.socket.getsockopt(socket.IPPROTO_TCP, tcp_notsent_lowat) == 16_000
+    finally:
+        await port.stopListening()

@@ -183,7 +183,7 @@ def serve_on_machine(scene: Scene, mebibytes: int) -> None:
     """Start a node with the memory that accounts and jobs leave to it on a machine of this size."""
     scene.write("rules.toml", CROWD_RULES)
     scene.serve(NUN_TOTAL_MEMORY=f"{mebibytes - mebibytes // 8 - 56}MiB")
-    connections = {256: 273, 512: 1425}[mebibytes]
+    connections = {256: 332, 512: 1425}[mebibytes]
     assert f" {connections} connections" in scene.node.log, "these are not the published limits"
 
 

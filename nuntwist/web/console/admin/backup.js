@@ -15,7 +15,7 @@ async function read(db, database, onProgress) {
   const [id] = (await ask(db, ["backup-begin", database])).split(" ");
   const pieces = [];
   try {
-    for (let bytes = 0; onProgress(bytes); ) {
+    for (let bytes = 0; onProgress(bytes);) {
       const text = atob(await ask(db, ["backup-read", id]));
       if (!text) return pieces;
       const piece = new Uint8Array(text.length);

@@ -6,7 +6,7 @@ import struct
 import tracemalloc
 from enum import EnumType
 from types import NoneType, UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from typing import Any, TypeAliasType, Union, get_args, get_origin, get_type_hints
 from zlib import crc32
 
 import pytest
@@ -34,6 +34,8 @@ PLAIN: dict[Any, st.SearchStrategy[Any]] = {
 
 def values_of(hint: Any) -> st.SearchStrategy[Any]:
     """Return a Hypothesis strategy for the values of a type annotation."""
+    if isinstance(hint, TypeAliasType):
+        return values_of(hint.__value__)
     if hint in PLAIN:
         return PLAIN[hint]
     if isinstance(hint, EnumType):
