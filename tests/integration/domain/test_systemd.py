@@ -349,6 +349,12 @@ def test_new_files_replace_those_of_the_previous_release(
         # A server such as Next.js asks the node itself for a visitor's token.
         machine.run(f"{CURL} -X POST http://127.0.0.1:3013/accounts/token")
 
+        # The release's environment is that of an earlier Python, which is Debian's here.
+        machine.run("python3 -m venv --clear --without-pip /srv/app/v1/.server-venv")
+        machine.run(documented("Move to a newer Python", ROOT / "docs/operations/node.md"))
+        machine.run(documented("Upgrade", ROOT / "docs/reference/domain.md"))
+        check_site(machine, token)
+
 
 def s3_request(method: str, path: str, options: str = "") -> str:
     """Return the command that sends a request to the S3 server of a machine."""
