@@ -282,7 +282,9 @@ export class Users {
    * there is none, as in Node.js, or the browser forbids it.
    * @template T @param {(storage: Storage) => T} action */
   #locally(action) {
-    return this.#settings.storage ? undefined : attempt(() => action(localStorage));
+    // Where Node.js has no such storage, it has a hidden getter that prints a warning.
+    if (!globalThis.document && !Object.keys(globalThis).includes("localStorage")) return;
+    if (!this.#settings.storage) return attempt(() => action(localStorage));
   }
 
   /** @param {Item} item */

@@ -746,7 +746,7 @@ test("two tabs that start together are one anonymous user; without storage each 
   assert.notEqual(alone[0].user, alone[1].user);
   const items = new Map();
   const value = { getItem: (name) => items.get(name) ?? null, setItem: (name, text) => items.set(name, text) };
-  Object.defineProperty(globalThis, "localStorage", { value, configurable: true });
+  Object.defineProperty(globalThis, "localStorage", { value, configurable: true, enumerable: true });
   context.after(() => delete globalThis.localStorage);
   const tabs = [visit(), visit()];
   await Promise.all(tabs.map((page) => page.ready));

@@ -212,6 +212,7 @@ def test_the_node_ends_when_pytest_is_killed(tmp_path: Path) -> None:
     ) as child:
         assert child.stdout is not None
         url = child.stdout.readline().strip()
+        assert url.startswith("http://"), url + child.communicate()[0]
         # Wait until the node closes this connection. A live node would close a silent connection
         # too, so the next step checks that new connections fail.
         with connection_to(url) as connection, suppress(ConnectionResetError):

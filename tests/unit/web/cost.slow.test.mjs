@@ -8,6 +8,7 @@ import { setFlagsFromString } from "node:v8";
 // The counters of the code coverage say how often each block of the client has run. They must be on
 // before the client is loaded. Optimised code would leave out some counts, at unpredictable times.
 setFlagsFromString("--no-opt");
+setFlagsFromString("--no-maglev");
 const inspector = new Session();
 inspector.connect();
 await inspector.post("Profiler.enable");
