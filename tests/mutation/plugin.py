@@ -14,6 +14,7 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -127,18 +128,28 @@ def _baseline(session: pytest.Session, mutants: list[Mutant]) -> dict[str, dict]
     cache_key = f"mutation/{digest.hexdigest()}"
     baseline = session.config.cache.get(cache_key, {})
 
-    def measure() -> Iterator[tuple[str, dict]]:
+    def measure(tests: list[pytest.Item]) -> Iterator[dict | None]:
+        """Yield one result for each test, which is None if it has failed."""
         locations: set[str] = set()
         for module in modules:
             module.record_coverage(wanted, locations)
-        for test in session.items:
+        for test in tests:
             locations.clear()
             started = time.process_time()
-            if test.nodeid not in baseline and _passes(test):
+            if _passes(test):
                 seconds = time.process_time() - started
-                yield test.nodeid, {"seconds": seconds, "locations": " ".join([*locations, ""])}
+                yield {"seconds": seconds, "locations": " ".join([*locations, ""])}
+            else:
+                yield None
 
-    baseline.update(_in_child(measure))
+    remaining = [test for test in session.items if test.nodeid not in baseline]
+    while remaining:
+        results = _in_child(partial(measure, remaining))
+        for test, result in zip(remaining, results, strict=False):
+            if result is not None:
+                baseline[test.nodeid] = result
+        # If results are missing, the next test has ended the child. A new child runs the others.
+        remaining = remaining[len(results) + 1 :]
     session.config.cache.set(cache_key, baseline)
     for test in session.items:
         if test.nodeid not in baseline:

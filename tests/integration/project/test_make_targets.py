@@ -23,11 +23,15 @@ def limits():
     ]
 """
 TESTS_OF_SOURCE = """
+import signal
 import pytest
 from nuntwist import old
 
 # Pytest does this for each package that has a plugin for it.
 pytest.register_assert_rewrite("nuntwist.new")
+
+def test_hangs():
+    signal.raise_signal(signal.SIGALRM)
 
 def test_old():
     assert old.limits() == [10, 30]
@@ -121,6 +125,7 @@ def test_only_changed_lines_and_new_files_are_mutated(
         "killed nuntwist/old.py:2: 30 -> 31",
         "survived nuntwist/new.py:2: 20 -> 21",
     ], result.stdout
+    assert re.findall(r"Left out.*::(.*)", result.stdout) == ["test_hangs"]
     assert result.returncode != 0
 
 
