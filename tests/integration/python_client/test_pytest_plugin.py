@@ -6,7 +6,6 @@ import re
 import socket
 import subprocess
 import sys
-from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -18,8 +17,9 @@ from nuntwist.client import Forbidden, Invalid, NotFound, connect
 from nuntwist.client.testing import TemporaryNode
 from tests.support.memory_nodes.rules import QA
 from tests.support.processes.command_line import is_refused, nun_db
-from tests.support.processes.harness import LIMIT
+from tests.support.processes.harness import LIMIT, wait_until
 from tests.support.processes.programs import PYTEST, environment, python
+from tests.support.processes.workers import state_of
 
 USING = """
 import sys
@@ -213,16 +213,10 @@ def test_the_node_ends_when_pytest_is_killed(tmp_path: Path) -> None:
         assert child.stdout is not None
         url = child.stdout.readline().strip()
         assert url.startswith("http://"), url + child.communicate()[0]
-        # Wait until the node closes this connection. A live node would close a silent connection
-        # too, so the next step checks that new connections fail.
-        with connection_to(url) as connection, suppress(ConnectionResetError):
-            child.kill()
-            connection.recv(1)
-    with pytest.raises(ConnectionError), connection_to(url) as connection:  # noqa: PT012
-        # A process that is exiting may still accept one last connection, so send a request, which
-        # must then fail.
-        connection.sendall(b"GET / HTTP/1.0\r\n\r\n")
-        connection.recv(1)
+        # The process is observed instead of its port, which another test may take at once.
+        (node,) = psutil.Process(child.pid).children()
+        child.kill()
+    wait_until(lambda: state_of(node.pid) == psutil.STATUS_ZOMBIE, "the end of the node")
 
 
 def test_a_database_is_dropped_after_its_test_or_by_it(tmp_path: Path) -> None:
