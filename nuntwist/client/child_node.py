@@ -30,9 +30,10 @@ START_SECONDS: Final = 60.0
 ROUTINE_LINE: Final = re.compile(
     r"\S+ (info +(nuntwist|twisted|log_legacy)[.:]"
     r"|(debug|info|warn) +(autobahn|nuntwist\.audit)[.:]"
-    r"|warn +nuntwist\.app\.folder)"
+    r"|warn +nuntwist\.(app\.folder|operations\.admin\.rules))"
 )
-"""The lines of the server log that are of no use to the developer of an application."""
+"""The lines of the server log that are of no use to the developer of an application, or that the
+parent reports itself."""
 POLL_SECONDS: Final = 0.02
 """How often the parent checks whether a starting node has exited."""
 MAX_MESSAGE: Final = 2_048

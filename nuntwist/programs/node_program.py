@@ -124,14 +124,19 @@ class ParentNotifier(ServicePart):
 
 @dataclass
 class PortAdvice(ServicePart):
-    """Names the option of a command, instead of the node's setting, if its HTTP port is in use."""
+    """Names the options of a command, instead of the node's setting, if its HTTP port is in use or
+    only on loopback."""
 
     _service: DatabaseService
-    _option: str
+    _port_option: str
+    _bind_option: str = ""
+
+    def prepare(self, setup: NodeSetup) -> None:
+        setup.bind_option = self._bind_option
 
     def open_failed(self, error: Exception) -> None:
         if not isinstance(error, AddressInUse) or error.setting != "NUN_HTTP_ADDR":
             return
         # The first endpoint comes from the command's options, and NUN_HTTP_ADDR only adds more.
         if error.endpoint == self._service.config.http_endpoints[0]:
-            raise AddressInUse(error.endpoint, error.reason, self._option) from error
+            raise AddressInUse(error.endpoint, error.reason, self._port_option) from error

@@ -22,6 +22,7 @@ class NodeSetup:
     :ivar resolved_config: the configuration with the application's real paths, also for workers.
     :ivar sources: the application's files as the node has imported them.
     :ivar owns_process: whether the node may change the process, as by raising its limit of files.
+    :ivar bind_option: the command's option for the host of the HTTP port, which advice names.
     """
 
     resolved_config: NodeConfig
@@ -31,6 +32,7 @@ class NodeSetup:
     sources: Sources = ()
     has_app_process: bool = False
     owns_process: bool = False
+    bind_option: str = ""
     fast_loop: FastLoop | None = None
 
 

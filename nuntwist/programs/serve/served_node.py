@@ -66,7 +66,7 @@ def served_parts(
         VolumeCheck(plan.accounts_environment.get("ACCOUNTS_DATA", "")),
         ProcessTuning(service),
         signals,
-        PortAdvice(service, "--port or PORT"),
+        PortAdvice(service, "--port or PORT", "--bind"),
         ApplicationPart(service),
         ParentNotifier(service),
     ]

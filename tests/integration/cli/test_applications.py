@@ -211,6 +211,13 @@ def test_dev_trusts_a_proxy_on_this_machine(folder: Path) -> None:
         assert "NUN_TRUSTED_PROXIES" not in dev.printed()
 
 
+def test_dev_prints_a_warning_about_the_rules_once(folder: Path) -> None:
+    rules = '[keys."cards/{id}"]\nread = "anyone"\ncounts.votes = "votes/{id}/*"\n'
+    with Dev(folder) as dev:
+        dev.write("rules.toml", rules, prints="Set the rules")
+    assert dev.printed().count("which matches no template") == 1
+
+
 def test_dev_prints_function_output_and_errors_and_survives_a_node_crash(folder: Path) -> None:
     with Dev(folder) as dev:
         dev.child.send_signal(signal.SIGUSR1)

@@ -143,6 +143,7 @@ def test_serve_restarts_its_processes_and_only_warns_of_unfit_values(folder: Pat
         restarted = [node, *node.children()]
     assert not any(child.is_running() for child in restarted)
     assert "is not in NUN_TRUSTED_PROXIES" in log.read_text()
+    assert "to open a port to other machines, set --bind=0.0.0.0 (" in log.read_text()
     assert not re.search(f"{code}|[0-9a-f]{{32}}|nun-db apply|a-long-password", log.read_text())
 
     append(folder / "rules.toml", 'schema.type = "number"\n')
