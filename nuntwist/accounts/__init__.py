@@ -17,6 +17,7 @@ person, and by *client*, an IPv4 address or an IPv6 /64 network.
 - ``addresses``  the spellings of an e-mail address with an international domain
 - ``sign_up``    who may create an account
 - ``codes``      sign-in with a mailed code; ``outbox`` sends mail in the background
+- ``smtp``       connects to the mail server
 - ``sign_in``    signs in with GitHub and Google, and connects and disconnects them
 - ``providers``  reads the addresses that they report
 - ``profiles``   the name and the picture from such a provider

@@ -13,6 +13,9 @@ import sys
 import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from email.errors import MessageError
+from email.headerregistry import Address
+from email.utils import unquote
 from ipaddress import ip_address
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
@@ -152,7 +155,7 @@ def read(environ: Mapping[str, str]) -> Config:
         app=Path(given["NUN_APP"]) if "NUN_APP" in given else None,
         node_url=node_url,
         database=given.get("ACCOUNTS_DATABASE") or given.get("NUN_APP_DB", "app"),
-        sender=given.get("ACCOUNTS_SENDER", f"accounts@{host}"),
+        sender=_sender(given, host),
         mail=_mail(given),
         clients=_clients(given),
         github_url=given.get("ACCOUNTS_GITHUB_URL"),
@@ -255,6 +258,23 @@ def _required(given: Mapping[str, str], name: str, meaning: str) -> str:
     if name not in given:
         raise AccountsStartError(f"Set {name} to {meaning}.")
     return given[name]
+
+
+def _sender(given: Mapping[str, str], host: str) -> str:
+    """Return the sender of all mail. Its name is quoted if necessary, because Django would
+    otherwise refuse each e-mail from a name with a period or a comma."""
+    if "ACCOUNTS_SENDER" not in given:
+        return f"accounts@{host}"
+    text = given["ACCOUNTS_SENDER"].strip()
+    name, _, address = text.removesuffix(">").rpartition("<")
+    try:
+        return str(Address(unquote(name.strip()), addr_spec=address))
+    # The parser raises IndexError if the address ends too early.
+    except ValueError, MessageError, IndexError:
+        raise AccountsStartError(
+            "ACCOUNTS_SENDER must be one address, such as accounts@example.com, or a name and an"
+            " address, such as Notes <accounts@example.com>."
+        ) from None
 
 
 def _url(text: str, *schemes: str) -> SplitResult | None:

@@ -182,4 +182,6 @@ if _mail := CONFIG.mail:
         "use_tls": _mail.scheme == "smtp+starttls",
         "timeout": 10,
     }
-    MAILERS = {"default": {"OPTIONS": _smtp_options}}
+    MAILERS = {
+        "default": {"BACKEND": "nuntwist.accounts.smtp.SmtpBackend", "OPTIONS": _smtp_options}
+    }

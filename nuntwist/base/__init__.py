@@ -20,6 +20,7 @@ In reading order:
 - ``addresses``: parses the addresses in settings, and formats addresses for the server log.
 - ``text``: decodes the files that users write.
 - ``sockets``: opens a blocking connection to a host that has several addresses.
+- ``tls``: creates the context for a TLS connection of the standard library.
 - ``postgresql``: reads the URL of PostgreSQL, and connects to it.
 - ``service_links``: recognises the environment variables that Kubernetes sets for services.
 """

@@ -27,6 +27,7 @@ import click
 
 from nuntwist.base.addresses import has_credentials
 from nuntwist.base.sockets import open_socket
+from nuntwist.base.tls import client_context
 from nuntwist.cli.output import CliError
 from nuntwist.local_password import NoLocalPassword, default_password, password_file, read_password
 from nuntwist.protocol.classic.fixed_texts import INVALID_AUTH, NO_SUCH_RESTORE, VALID_AUTH
@@ -337,18 +338,15 @@ class RemoteNode:
     def _tls(self) -> ssl.SSLContext | None:
         if self._url().scheme != "https":
             return None
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if self.ca_file is None:
-            context.load_default_certs()
-            return context
+            return client_context()
         # Open the file first: if it is unreadable, OpenSSL's error would not name it.
         with open(self.ca_file, "rb"):
             try:
-                context.load_verify_locations(self.ca_file)
+                return client_context(self.ca_file)
             except ssl.SSLError:
                 sentence = f"{self.ca_file} holds no certificate in PEM format, or a damaged one."
                 raise CliError(sentence) from None
-        return context
 
 
 def _tls_problem(host: str, error: ssl.SSLError) -> str:

@@ -15,7 +15,6 @@ import itertools
 import json
 import re
 import socket
-import ssl
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
@@ -36,6 +35,7 @@ from zope.interface import implementer
 
 from nuntwist.base.addresses import join_address
 from nuntwist.base.sockets import open_socket
+from nuntwist.base.tls import client_context
 from nuntwist.errors import EngineRefuses, EngineUnavailable, StartError
 from nuntwist.interfaces import MAX_ENTRY, Engine, ISharedLog, ISharedLogKind, LogPage
 
@@ -139,7 +139,7 @@ def parse_url(url: str) -> Address:
                 raise StartError("The file creds of NUN_OPLOG must have LF line ends, not CRLF.")
             login["user_credentials"] = options["creds"]
         if scheme == "tls":
-            login["tls"] = context = ssl.create_default_context(cafile=options.get("ca"))
+            login["tls"] = context = client_context(options.get("ca"))
             if "cert" in options:
                 context.load_cert_chain(options["cert"], options.get("key"), password="")
     except OSError as error:

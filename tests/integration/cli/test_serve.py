@@ -8,6 +8,7 @@ import re
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -24,6 +25,7 @@ import pytest
 from nuntwist.client import Admin, connect
 from tests.support.browsers.domain import Mail, served
 from tests.support.documents import ROOT, block, blocks
+from tests.support.inputs.certificates import Authority
 from tests.support.processes import instances
 from tests.support.processes.harness import LIMIT, clean_environment, wait_until
 from tests.support.processes.namespaces import private_network
@@ -114,6 +116,31 @@ def serving(log: Path, *command: str | Path, **variables: str) -> Iterator[psuti
         print(log.read_text())
     assert status == 0
     assert ": stopped\n" in log.read_text()
+
+
+def test_mail_reaches_a_server_of_a_private_authority_from_a_name_with_a_period(
+    folder: Path,
+) -> None:
+    authority = Authority(folder.with_name("ca"), has_key_usage=False)
+    key, certificate = authority.issue(folder.with_name("mail"))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+
+    class SecureMail(Mail):
+        def setup(self) -> None:
+            self.request = context.wrap_socket(self.request, server_side=True)
+            super().setup()
+
+    (port,) = free_ports(1)
+    command = (*NUN_DB, "serve", "--bind=127.0.0.1", folder)
+    variables = SETTINGS | {"PORT": str(port), "NUN_DBS_DIR": str(folder.with_name("data"))}
+    variables |= {"SSL_CERT_FILE": str(authority.file), "ACCOUNTS_SENDER": "Acme Inc. <no@a.test>"}
+    with (
+        served(SecureMail) as mail,
+        serving(folder.with_name("log"), *command, **variables, ACCOUNTS_MAIL=f"smtps://{mail}"),
+    ):
+        Visitor(port).submit("/accounts/login/", "email=kim@example.com")
+        assert 'From: "Acme Inc." <no@a.test>' in Mail.last.pop("kim@example.com")
 
 
 def test_serve_restarts_its_processes_and_only_warns_of_unfit_values(folder: Path) -> None:

@@ -227,7 +227,8 @@ async def test_only_a_valid_credentials_file_authenticates(tmp_path: Path) -> No
 
 @ensureDeferred
 async def test_tls_verifies_both_sides(tmp_path: Path, one: NatsServer) -> None:
-    authority, stranger = Authority(tmp_path / "ca"), Authority(tmp_path / "other", "other")
+    authority = Authority(tmp_path / "ca", has_key_usage=False)
+    stranger = Authority(tmp_path / "other", "other")
     key, cert = authority.issue(tmp_path / "server")
     files = f'cert_file: "{cert}", key_file: "{key}", ca_file: "{authority.file}"'
     mine = "key={}&cert={}".format(*authority.issue(tmp_path / "client"))

@@ -199,7 +199,7 @@ async def test_a_response_over_the_message_limit_is_not_accepted(adapter: Any, u
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, int, int]]:
     """Yield a CA file, a port with a valid certificate, and a port with an expired one."""
     place = tmp_path_factory.mktemp("tls")
-    authority = Authority(place / "ca")
+    authority = Authority(place / "ca", has_key_usage=False)
     good = authority.issue(place / "good")
     expired = authority.issue(place / "expired", timedelta(days=-2), timedelta(days=-1))
     form = "ssl:0:interface=127.0.0.1:privateKey={}:certKey={}"

@@ -40,21 +40,25 @@ class Authority:
 
     :param place: a directory that will contain only the CA certificate, ``ca.pem``.
     :param ends: when the CA certificate expires, relative to now.
+    :param has_key_usage: False omits that extension, as a plain ``openssl req -x509`` does.
     """
 
     def __init__(
-        self, place: Path, name: str = "authority", ends: datetime.timedelta = DAY
+        self,
+        place: Path,
+        name: str = "authority",
+        ends: datetime.timedelta = DAY,
+        has_key_usage: bool = True,
     ) -> None:
         place.mkdir(parents=True, exist_ok=True)
         self.directory = place
         self.file = place / "ca.pem"
         self._name = _named(name)
         self._key = ec.generate_private_key(ec.SECP256R1())
-        own = (
-            self._builder(self._name, self._key, ends=ends)
-            .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-            .add_extension(_SIGNS_CERTIFICATES, critical=True)
-        )
+        own = self._builder(self._name, self._key, ends=ends)
+        own = own.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        if has_key_usage:
+            own = own.add_extension(_SIGNS_CERTIFICATES, critical=True)
         self.file.write_bytes(own.sign(self._key, hashes.SHA256()).public_bytes(_PEM))
 
     def _builder(

@@ -9,6 +9,7 @@ import pytest
 from django.core import mail
 
 from nuntwist.accounts import config
+from nuntwist.accounts.smtp import SmtpBackend
 from tests.support.accounts_server import LOGIN, Browser, Server
 from tests.support.accounts_server import server as server  # a fixture
 from tests.support.documents import ROOT
@@ -25,6 +26,12 @@ VALID = {"ACCOUNTS_ORIGIN": "https://a.test/", "ACCOUNTS_DATA": "data", "ACCOUNT
         ("ACCOUNTS_ORIGIN", "https://["),
         ("ACCOUNTS_MAIL", "smtp://user:hidden@host:port"),
         ("ACCOUNTS_NODE", "node:3013"),
+        ("ACCOUNTS_SENDER", "Notes"),
+        ("ACCOUNTS_SENDER", "Notes no@a.test"),
+        ("ACCOUNTS_SENDER", "Notes <>"),
+        ("ACCOUNTS_SENDER", "no@"),
+        ("ACCOUNTS_SENDER", "no@a.test, yes@a.test"),
+        ("ACCOUNTS_SENDER", "Two\nlines <no@a.test>"),
         ("ACCOUNTS_POSTGRES_URL", "mysql://user:hidden@host"),
         ("ACCOUNTS_POSTGRES_URL", "postgresql://user:hidden@host/beside-a-directory"),
         ("ACCOUNTS_GUESTS_AN_HOUR", "many"),
@@ -38,6 +45,24 @@ def test_a_bad_variable_is_named(name: str, value: str) -> None:
     with pytest.raises(config.AccountsStartError, match=name) as caught:
         config.read(VALID | {name: value})
     assert "hidden" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("given", "sender"),
+    [
+        (" no@a.test ", "no@a.test"),
+        ("<no@a.test>", "no@a.test"),
+        ("no@bücher.test", "no@bücher.test"),
+        ("Grüße <no@a.test>", "Grüße <no@a.test>"),
+        ("Acme Inc. <no@a.test>", '"Acme Inc." <no@a.test>'),
+        ('"Acme Inc." <no@a.test>', '"Acme Inc." <no@a.test>'),
+        ("Acme, [Test]: a.test<no@a.test>", '"Acme, [Test]: a.test" <no@a.test>'),
+    ],
+)
+@pytest.mark.usefixtures("server")
+def test_the_sender_gets_a_form_that_django_sends(given: str, sender: str) -> None:
+    assert config.read(VALID | {"ACCOUNTS_SENDER": given}).sender == sender
+    assert SmtpBackend(alias="default", host="a.test").prep_address(sender).startswith("no@")
 
 
 def test_the_database_is_that_of_the_application_by_default() -> None:

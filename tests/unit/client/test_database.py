@@ -299,9 +299,8 @@ def test_the_client_imports_neither_twisted_nor_the_server() -> None:
     code = "import sys, nuntwist.client.asyncio; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True).stdout
     parts = {".".join(name.split(".")[:2]) for name in loaded.split()}
-    assert [name for name in loaded.split() if name.startswith("nuntwist.base.")] == [
-        "nuntwist.base.text"
-    ]
+    shared = {name for name in loaded.split() if name.startswith("nuntwist.base.")}
+    assert shared == {"nuntwist.base.text", "nuntwist.base.tls"}
     assert {part for part in parts if part.startswith(("nuntwist.", "twisted", "autobahn"))} == {
         "nuntwist.base",
         "nuntwist.client",

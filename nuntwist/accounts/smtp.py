@@ -1,0 +1,19 @@
+"""Django's backend for SMTP, which trusts the same authorities as the rest of nuntwist."""
+
+from __future__ import annotations
+
+import ssl
+from functools import cached_property
+
+from django.core.mail.backends.smtp import EmailBackend
+
+from nuntwist.base.tls import client_context
+
+
+class SmtpBackend(EmailBackend):
+    """Sends e-mails to the server of ``ACCOUNTS_MAIL``."""
+
+    @cached_property
+    def ssl_context(self) -> ssl.SSLContext:
+        """The context for ``smtps`` and ``smtp+starttls``."""
+        return client_context()
