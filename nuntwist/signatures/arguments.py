@@ -39,6 +39,7 @@ from nuntwist.client.values.models import Adapter, SharedMeta, is_field, is_pyda
 from nuntwist.client.values.unset import encode_arguments
 from nuntwist.database.json_values import raw_fields
 from nuntwist.errors import CommandError, ErrorKind, shorten, wrong_parameters
+from nuntwist.signatures.annotations import hints_of, signature_of
 from nuntwist.signatures.argument_errors import locate
 from nuntwist.signatures.argument_limits import ArgumentMeter, LimitExceeded
 
@@ -61,14 +62,15 @@ class Arguments:
     """Validates and decodes the arguments of an application's function. The first parameter
     (``context`` or ``db``) is excluded, because the node supplies it.
 
-    :param hints: the type hints of the function.
     :param by_name: whether a field of a model is read by its name as well as by its alias.
+    :param only: the name of the one parameter to decode; by default all are decoded.
+    :ivar hints: the type hints of the parameters, by name.
     :ivar struct: a struct with a field for each parameter.
     :ivar adapters: the adapters of the parameters that Pydantic decodes, by name.
     :raise TypeError: if a parameter is not suitable, or has a constraint that nothing enforces.
     """
 
-    def __init__(self, function: Callable[..., Any], hints: dict[str, Any], by_name: bool) -> None:
+    def __init__(self, function: Callable[..., Any], by_name: bool, only: str = "") -> None:
         self.adapters: dict[str, Adapter] = {}
         self._name = function.__name__
         self._by_name = by_name
@@ -76,10 +78,12 @@ class Arguments:
         self._nested: dict[type, Adapter] = {}
         self._with_pydantic: set[str] = set()
         self._losing_defaults: list[str] = []
-        parameters = list(inspect.signature(function).parameters.values())
+        parameters = list(signature_of(function).parameters.values())
         if not parameters or parameters[0].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD:
             raise TypeError(f"{self._name} needs a first parameter: `context`, or `db` for a job")
-        fields = [self._field_of(parameter, hints) for parameter in parameters[1:]]
+        decoded = [parameter for parameter in parameters[1:] if only in ("", parameter.name)]
+        self.hints = hints_of(function, [parameter.name for parameter in decoded])
+        fields = [self._field_of(parameter) for parameter in decoded]
         self.struct = defstruct(self._name, fields, kw_only=True, forbid_unknown_fields=True)
         self._decoder = json.Decoder(self.struct, dec_hook=self._decode_nested)
         self._type_info = type_info(self.struct)
@@ -197,16 +201,14 @@ class Arguments:
         """Decode a model within a type that msgspec decodes, such as a struct."""
         return self._nested[kind].decode(json.encode(value)) if kind in self._nested else value
 
-    def _field_of(
-        self, parameter: inspect.Parameter, hints: dict[str, Any]
-    ) -> tuple[str, Any, Any]:
+    def _field_of(self, parameter: inspect.Parameter) -> tuple[str, Any, Any]:
         name = parameter.name
         about = f"the parameter `{name}` of {self._name}"
         if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
             raise TypeError(f"{about} must be a single argument that is passed by name")
-        if name not in hints:
+        if name not in self.hints:
             raise TypeError(f"{about} needs a type hint, such as Id, str, int or Any")
-        hint = hints[name]
+        hint = self.hints[name]
         default = NODEFAULT if parameter.default is parameter.empty else parameter.default
         if is_field(default):
             hint = Annotated[hint, default]
@@ -246,7 +248,7 @@ class Arguments:
             # would fail only when the function is called.
             json.schema(hint, schema_hook=add_nested)
         except TypeError as error:
-            raise TypeError(f"{about} has a type that msgspec cannot decode") from error
+            raise TypeError(f"{about} has a type that msgspec cannot decode: {error}") from None
 
 
 def _for_caller(text: str) -> str:
@@ -299,7 +301,7 @@ def _dump_by_name(value: Any) -> Any:
 
 def _classes(value: Any) -> list[type]:
     """Return the classes of the models, structs and dataclasses within a value."""
-    if isinstance(value, dict):
+    if isinstance(value, Mapping):
         return _classes(list(value.values()))
     if isinstance(value, list | tuple):
         return [kind for item in value for kind in _classes(item)]
@@ -313,7 +315,7 @@ def _is_restored(given: Any, decoded: Any) -> bool:
     change, because a caller may pass a dict in place of a model."""
     if isinstance(given, list | tuple) and isinstance(decoded, list | tuple):
         return all(map(_is_restored, given, decoded, strict=False))
-    if isinstance(given, dict) and isinstance(decoded, dict):
+    if isinstance(given, Mapping) and isinstance(decoded, Mapping):
         return all(_is_restored(item, decoded.get(key)) for key, item in given.items())
     kind: Any = type(decoded)
     if not isinstance(given, kind):

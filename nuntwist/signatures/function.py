@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, get_type_hints
+from typing import Any
 
 from nuntwist.access.rules.definitions import FUNCTION_NAME
+from nuntwist.signatures.annotations import hints_of
 from nuntwist.signatures.arguments import Arguments
 from nuntwist.signatures.results import ResultType
 
@@ -25,9 +26,8 @@ class Function:
         self.name = function.__name__
         if not FUNCTION_NAME.fullmatch(self.name):
             raise TypeError(f"{self.name} needs a name of up to 64 ASCII letters, digits and _")
-        hints = get_type_hints(function, include_extras=True)
-        self.arguments = Arguments(function, hints, is_job)
-        returns = Any if is_job else hints.get("return", Any)
+        self.arguments = Arguments(function, by_name=is_job)
+        returns = Any if is_job else hints_of(function, ["return"]).get("return", Any)
         self.result = ResultType(returns, f"the result of {self.name}")
 
     def decode(self, text: bytes) -> dict[str, Any]:

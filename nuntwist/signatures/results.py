@@ -32,6 +32,7 @@ from nuntwist.client.values.conversion import (
     undo_second_post_init,
 )
 from nuntwist.client.values.defaults import fill_defaults, loses_defaults, records_in
+from nuntwist.client.values.generics import unaliased
 from nuntwist.client.values.hints import Survey
 from nuntwist.client.values.integers import decode_with_integers
 from nuntwist.client.values.models import Adapter, is_model, is_pydantic_type
@@ -168,10 +169,11 @@ class _Detour:
 
 
 def _sent_type(hint: Any) -> Any:
-    if (get_origin(hint) or hint) is Entries:
-        (item,) = get_args(hint) or (Any,)
+    meant = unaliased(hint)
+    if (get_origin(meant) or meant) is Entries:
+        (item,) = get_args(meant) or (Any,)
         return GenericAlias(dict, (str, item))
-    return Any if hint in (object, NoReturn, Never) else hint
+    return Any if meant in (object, NoReturn, Never) else hint
 
 
 def _check_class(kind: Any) -> dict[str, Any]:

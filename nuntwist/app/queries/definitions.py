@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, get_type_hints
+from typing import Any
 
 from nuntwist.access.rules.templates import Template
+from nuntwist.client.values.generics import unaliased
 from nuntwist.signatures.arguments import Id
 from nuntwist.signatures.function import Function
 
@@ -31,9 +32,8 @@ class QueryFunction(Function):
             variables = Template(shared.removesuffix("/*")).places
         except ValueError as error:
             raise ValueError(f"{about} is invalid: {error}") from None
-        hints = get_type_hints(function, include_extras=True)
         for name in variables:
-            if name not in self.arguments.struct.__struct_fields__ or hints[name] != Id:
+            if unaliased(self.arguments.hints.get(name)) != Id:
                 raise TypeError(f"{about} needs the parameter `{name}: Id`")
 
     def shared_pattern(self, arguments: bytes, is_limited: bool) -> bytes | None:

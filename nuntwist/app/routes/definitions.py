@@ -5,9 +5,8 @@ from __future__ import annotations
 import inspect
 import math
 import re
-from annotationlib import Format
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypedDict, get_type_hints
+from typing import Any, Final, TypedDict
 
 from msgspec import json
 
@@ -17,6 +16,7 @@ from nuntwist.app.routes.messages import Request, Response
 from nuntwist.client.errors import NuntwistError
 from nuntwist.errors import CommandError
 from nuntwist.operations.refused import Refused
+from nuntwist.signatures.annotations import signature_of
 from nuntwist.signatures.arguments import Arguments
 
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
@@ -131,21 +131,9 @@ class _Parameter:
 
     def __init__(self, function: Callable[..., Any], name: str) -> None:
         self.name = name
-
-        # Describe a function with only this parameter. The hints of `db` and `request` are not
-        # evaluated, because they may be imported only for type checkers.
-        def declaration() -> None: ...
-
-        first, *others = _signature_of(function).parameters.values()
-        own = [parameter for parameter in others if parameter.name == name]
-        if not own or own[0].annotation is own[0].empty:
+        self._arguments = Arguments(function, by_name=False, only=name)
+        if name not in self._arguments.hints:
             raise TypeError(f"the parameter `{name}` of {function.__name__} needs a type hint")
-        declaration.__name__ = function.__name__
-        declaration.__annotations__ = {name: own[0].annotation}
-        vars(declaration)["__signature__"] = inspect.Signature([first, *own])
-        namespace = inspect.unwrap(function).__globals__
-        hints = get_type_hints(declaration, namespace, include_extras=True)
-        self._arguments = Arguments(declaration, hints, by_name=False)
 
     def decode(self, segment: str) -> object:
         """Read a segment as a string, or else as the number or the boolean that it spells."""
@@ -159,11 +147,6 @@ class _Parameter:
             except CommandError as error:
                 reason = error.error.text
         raise Refused(reason)
-
-
-def _signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Return a signature, although its hints may use names that only type checkers import."""
-    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def _refusal(reason: str, kind: str) -> Response:
@@ -187,7 +170,7 @@ def _check_function(function: Callable[..., Any], in_path: list[str]) -> None:
     if len(set(in_path)) < len(in_path):
         raise ValueError(f"the path of the route {name} repeats a parameter")
     try:
-        _signature_of(function).bind("db", "request", **dict.fromkeys(in_path))
+        signature_of(function).bind("db", "request", **dict.fromkeys(in_path))
     except TypeError:
         others = "".join(f", then `{parameter}`" for parameter in in_path)
         raise TypeError(

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json as standard_json
 import sys
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -27,7 +27,7 @@ def check_names(text: bytes) -> None:
     standard_json.loads(text, object_pairs_hook=_check_pairs, parse_int=str, parse_float=str)
 
 
-def check_dumped_keys(dumped: dict[str, Any], original: dict[Any, Any]) -> None:
+def check_dumped_keys(dumped: dict[str, Any], original: Mapping[Any, Any]) -> None:
     """Raise ValueError if Pydantic has dumped two keys of a dict under one name."""
     to_jsonable = sys.modules["pydantic_core"].to_jsonable_python
     names = [name for key in original for name in to_jsonable({key: 0}, serialize_unknown=True)]

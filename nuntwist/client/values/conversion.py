@@ -93,7 +93,7 @@ def unknown_fields(
             yield from unknown_fields(given, item, unless_chosen, path)
     if not isinstance(source, dict):
         return
-    if isinstance(value, dict):
+    if isinstance(value, Mapping):
         known = value
         is_checked = all(type(name) is str for name in value)
         if not is_checked and len(source) == len(value):
@@ -143,7 +143,7 @@ def _records(source: Any, value: Any) -> Iterator[tuple[Any, Any]]:
     elif isinstance(source, list | tuple) and isinstance(value, list | tuple | deque):
         for source_item, item in zip(source, value, strict=False):
             yield from _records(source_item, item)
-    elif isinstance(source, Mapping) and isinstance(value, dict):
+    elif isinstance(source, Mapping) and isinstance(value, Mapping):
         for key, item in value.items():
             yield from _records(source.get(key, source.get(str(key))), item)
     elif names := json_names(value.__class__):

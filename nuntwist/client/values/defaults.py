@@ -64,7 +64,7 @@ def records_in(value: object, with_models: bool = True) -> Iterator[Any]:
         if names := field_names(kind, with_models):
             yield item
             pending += [getattr(item, name, None) for name in names]
-        elif isinstance(item, dict):
+        elif isinstance(item, dict | frozendict):
             pending += item.values()
         elif isinstance(item, _ARRAYS):
             pending += item

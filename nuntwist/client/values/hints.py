@@ -10,12 +10,16 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable, Mapping
 from enum import Enum
+from types import MemberDescriptorType
 from typing import (
     Annotated,
     Any,
     ClassVar,
     Final,
     Literal,
+    Never,
+    NoExtraItems,
+    NoReturn,
     TypeVar,
     get_args,
     get_origin,
@@ -24,6 +28,7 @@ from typing import (
 
 from msgspec import Meta, Raw, Struct, UnsetType, structs
 
+from nuntwist.client.values.generics import ancestry, is_alias
 from nuntwist.client.values.models import SharedMeta, is_field, is_pydantic_type
 
 _META_CONSTRAINTS: Final = (
@@ -88,6 +93,10 @@ _ENFORCED_BY_PYDANTIC: Final = (
 _DOCUMENTATION: Final = ("Doc", "DocInfo", "deprecated", "Unit")
 _CONVERTERS: Final = ("BeforeValidator", "WrapValidator")
 _VALIDATOR_KINDS: Final = ("field_validators", "model_validators", "validators", "root_validators")
+_HIDDEN_TYPE_ADVICE: Final = (
+    "if a field has the name of a type, as in `date: date`, begin its module with"
+    " `from __future__ import annotations`"
+)
 
 
 class Survey:
@@ -113,6 +122,8 @@ class Survey:
         self._for_pydantic: list[str] = []
         self._for_msgspec: list[str] = []
         self._unenforced: list[str] = []
+        self._beyond_msgspec: list[str] = []
+        self._enclosing_aliases: list[Any] = []
         self._constraints = 0
         self._in_model = False
         self._visited: set[tuple[Any, bool]] = set()
@@ -120,7 +131,7 @@ class Survey:
         self.uses_pydantic = self.has_pydantic and not self._for_msgspec
 
     def check(self) -> None:
-        """Raise TypeError if decoding would ignore a constraint."""
+        """Raise TypeError if decoding would ignore a constraint, or could not follow the hint."""
         if self._unenforced:
             raise TypeError(f"nothing enforces {self._unenforced[0]}")
         if self._for_pydantic and self._for_msgspec:
@@ -128,6 +139,8 @@ class Survey:
                 f"only Pydantic checks {self._for_pydantic[0]}, and only msgspec checks"
                 f" {self._for_msgspec[0]}; use one of the two"
             )
+        if self._beyond_msgspec and not self.uses_pydantic:
+            raise TypeError(f"msgspec does not support {self._beyond_msgspec[0]}")
 
     def _visit(self, hint: Any, place: str) -> None:
         origin = get_origin(hint)
@@ -135,27 +148,53 @@ class Survey:
         if origin is Annotated:
             self._visit_metadata(arguments[1:], place)
             self._visit(arguments[0], place)
-        elif origin is None:
-            self._visit_named(hint, place)
         elif origin not in (Literal, ClassVar):
-            for part in (origin, *arguments):
-                self._visit(part, place)
+            self._visit_named(origin or hint, place)
+            self._visit_type_defaults(hint, place)
+            for argument in arguments:
+                self._visit(argument, place)
 
     def _visit_named(self, hint: Any, place: str) -> None:
-        is_alias = type(hint).__name__ == "TypeAliasType"
         if isinstance(hint, TypeVar):
             for part in (hint.__bound__, *hint.__constraints__):
                 self._visit(part, place)
         elif isinstance(hint, dataclasses.InitVar):
             self._visit(hint.type, place)
+        elif isinstance(hint, MemberDescriptorType):
+            raise TypeError(f"a field is used as a type{place}; {_HIDDEN_TYPE_ADVICE}")
         elif hasattr(hint, "__supertype__"):
             self._visit(hint.__supertype__, place)
-        elif (is_alias or isinstance(hint, type)) and (hint, self._in_model) not in self._visited:
+        elif is_alias(hint):
+            self._visit_alias(hint, place)
+        elif isinstance(hint, type) and (hint, self._in_model) not in self._visited:
             self._visited.add((hint, self._in_model))
-            if is_alias:
-                self._visit(hint.__value__, place)
-            else:
-                self._visit_class(hint, place)
+            # msgspec follows a recursion that leads through a class.
+            aliases, self._enclosing_aliases = self._enclosing_aliases, []
+            self._visit_class(hint, place)
+            self._enclosing_aliases = aliases
+
+    def _visit_alias(self, alias: Any, place: str) -> None:
+        if alias in self._enclosing_aliases:
+            self._exceed_msgspec(f"the recursive alias {alias.__name__}; use Any, or a class")
+        elif (alias, self._in_model) not in self._visited:
+            self._visited.add((alias, self._in_model))
+            self._enclosing_aliases.append(alias)
+            self._visit(alias.__value__, place)
+            self._enclosing_aliases.pop()
+
+    def _visit_type_defaults(self, hint: Any, place: str) -> None:
+        """Visit the defaults of the type parameters that have no argument, as in a bare ``Box`` for
+        ``class Box[T = Id]``. msgspec would accept any value for them."""
+        generic = get_origin(hint) or hint
+        variables = getattr(generic, "__parameters__", ())
+        # In the class ``Union``, that attribute is a descriptor.
+        if not isinstance(variables, tuple) or is_pydantic_type(generic):
+            return
+        for variable in variables[len(get_args(hint)) :]:
+            if variable.has_default() and variable.__default__ not in (Any, variable.__bound__):
+                name = generic.__name__
+                self._exceed_msgspec(f"the default of {variable.__name__}; write {name}[...]")
+                self._visit(variable.__default__, place)
 
     def _visit_class(self, kind: Any, place: str) -> None:
         name = kind.__name__
@@ -221,6 +260,9 @@ class Survey:
             if not hasattr(kind, "__pydantic_fields__"):
                 self.unknown.append(f"the hints of {kind.__name__} ({error})")
             return
+        except TypeError as error:
+            reason = f"the hints of {kind.__name__} are invalid ({error})"
+            raise TypeError(f"{reason}; {_HIDDEN_TYPE_ADVICE}") from None
         self.fields[kind] = hints
         for name, hint in hints.items():
             self._visit(hint, f" in {kind.__name__}.{name}")
@@ -229,6 +271,17 @@ class Survey:
             self._visit_default(default, place)
             self._visit_field_metadata(metadata, place)
         self._visit_generic_bases(kind)
+        self._visit_extra_items(kind)
+        for base in ancestry(kind):
+            self._visit_type_defaults(base, f" in a base of {kind.__name__}")
+
+    def _visit_extra_items(self, kind: Any) -> None:
+        """Visit the ``extra_items`` of a ``TypedDict``, which msgspec would drop."""
+        for owner in (kind, *ancestry(kind)):
+            hint = getattr(owner, "__extra_items__", NoExtraItems)
+            if hint not in (NoExtraItems, Never, NoReturn):
+                self._exceed_msgspec(f"the `extra_items` of {kind.__name__}; use a dict")
+                self._visit(hint, f" in the `extra_items` of {kind.__name__}")
 
     def _visit_generic_bases(self, kind: Any) -> None:
         """Visit generic base classes, as in ``class A(Box[Id])``. Only msgspec applies their type
@@ -312,6 +365,10 @@ class Survey:
         # cannot decode.
         if not self._in_model:
             self._for_msgspec.append(finding)
+
+    def _exceed_msgspec(self, finding: str) -> None:
+        if not self._in_model:
+            self._beyond_msgspec.append(finding)
 
 
 def is_declaration(value: object) -> bool:

@@ -16,8 +16,8 @@ from typing import (
     Any,
     Final,
     NotRequired,
+    ReadOnly,
     Required,
-    TypeVar,
     Union,
     get_args,
     get_origin,
@@ -25,10 +25,11 @@ from typing import (
 
 from nuntwist.client.errors import WrongType
 from nuntwist.client.values.conversion import FieldPath, json_names
+from nuntwist.client.values.generics import substituted, unaliased
 from nuntwist.client.values.hints import Survey
 from nuntwist.client.values.models import is_model
 
-_WRAPPERS: Final = (Union, UnionType, Required, NotRequired, Final)
+_WRAPPERS: Final = (Union, UnionType, Required, NotRequired, ReadOnly, Final)
 _SERIALIZERS: Final = ("PlainSerializer", "WrapSerializer")
 _REMEDIES: Final = {Decimal: "cents", timedelta: "milliseconds"}
 
@@ -61,6 +62,7 @@ class _TextSearch:
 
         :param model: the enclosing Pydantic model, whose serializers may store a number instead.
         """
+        hint = unaliased(hint)
         origin = get_origin(hint) or hint
         arguments = get_args(hint)
         if origin is Annotated:
@@ -71,8 +73,6 @@ class _TextSearch:
                 yield from self.types_at(argument, path, model)
         elif hasattr(hint, "__supertype__"):
             yield from self.types_at(hint.__supertype__, path, model)
-        elif type(origin).__name__ == "TypeAliasType":
-            yield from self.types_at(_substituted(origin.__value__, hint), path, model)
         elif isinstance(origin, type):
             yield from self._in_class(hint, path, model)
 
@@ -88,7 +88,7 @@ class _TextSearch:
             stored_names = json_names(kind)
             for name, field in self._fields[kind].items():
                 if stored_names.get(name, name) == path[0]:
-                    yield from self.types_at(_substituted(field, hint), path[1:], model)
+                    yield from self.types_at(substituted(field, hint), path[1:], model)
         elif issubclass(kind, Mapping) and len(get_args(hint)) == 2:
             yield from self.types_at(get_args(hint)[1], path[1:], model)
 
@@ -116,16 +116,3 @@ def _is_configured(model: Any, kind: type) -> bool:
     config = {} if model is None else model.model_config
     forms = {config.get("ser_json_timedelta"), config.get("ser_json_temporal")} - {None, "iso8601"}
     return kind in (config.get("json_encoders") or ()) or (kind is timedelta and bool(forms))
-
-
-def _substituted(hint: Any, owner: Any) -> Any:
-    """Replace the type variables in a hint with the arguments of its generic owner, such as
-    ``Box[Decimal]``, or with those that the owner gives to its bases."""
-    origin = get_origin(owner) or owner
-    for base in getattr(origin, "__orig_bases__", getattr(origin, "__bases__", ())):
-        hint = _substituted(hint, base)
-    arguments = dict(zip(getattr(origin, "__parameters__", ()), get_args(owner), strict=False))
-    variables = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
-    if variables:
-        return hint[tuple(arguments.get(variable, variable) for variable in variables)]
-    return arguments.get(hint, hint) if isinstance(hint, TypeVar) else hint

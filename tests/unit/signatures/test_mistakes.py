@@ -48,7 +48,8 @@ class Allowing(BaseModel, extra="allow"):
 def arguments_of(hint: Any) -> Arguments:
     def pay(context: object, bill: object) -> None: ...
 
-    return Arguments(pay, {"bill": hint}, by_name=False)
+    pay.__annotations__["bill"] = hint
+    return Arguments(pay, by_name=False)
 
 
 @pytest.mark.parametrize("kind", [Plain, Keyed, Strict, dict[str, int]])

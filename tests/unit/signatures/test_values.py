@@ -38,7 +38,10 @@ def model(hint: Any, default: Any = ...) -> Any:
 
 
 def taking(hint: Any) -> Arguments:
-    return Arguments(lambda context, x: None, {"x": hint}, by_name=True)
+    def run(context: object, x: object) -> None: ...
+
+    run.__annotations__["x"] = hint
+    return Arguments(run, by_name=True)
 
 
 # -- patches ---------------------------------------------------------------------------------------
