@@ -105,6 +105,24 @@ def test_an_unknown_outcome_keeps_the_node_from_starting_until_a_restore_succeed
     assert f"restore-app --force {copy}" in (requested.finished / "output").read_text()
 
 
+@pytest.mark.parametrize(("existing", "copied"), [(["app"], ["app"]), ([], ["$admin"])])
+def test_the_copy_has_the_replaced_databases_or_an_archive_for_the_accounts_alone(
+    requested: RestoreRequest,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    existing: list[str],
+    copied: list[str],
+) -> None:
+    (tmp_path / "accounts").mkdir()
+    (tmp_path / "accounts" / restore.SQLITE_FILE).write_bytes(b"accounts")
+    write_copy = Mock(return_value=[])
+    monkeypatch.setattr(restore, "replaced_databases", lambda *_: existing)
+    monkeypatch.setattr(restore, "write_copy", write_copy)
+    monkeypatch.setattr(restore.accounts, "keep_accounts", Mock())
+    restore.main([])
+    assert write_copy.call_args.args[1] == copied
+
+
 def test_a_refusal_before_the_commit_ends_the_request(
     requested: RestoreRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -69,6 +69,7 @@ class Model(BaseModel):
     item: Item
     number: AsNumber
     maybe_number: AsNumber | None
+    maybe_positive: Annotated[Decimal, Field(gt=0)] | None
     serialized: Decimal
 
     @field_serializer("serialized")
@@ -109,6 +110,7 @@ class Custom(BaseModel):
         (dict[str, Decimal], "price"),
         (Model, "unitPrice"),
         (Model, "wait"),
+        (Model, "maybe_positive"),
         (Model, "item.price"),
         (Box[Model], "content.wait"),
         (Configured, "price"),

@@ -6,6 +6,7 @@ import random
 from collections.abc import Iterator
 from secrets import token_hex
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -103,7 +104,7 @@ def test_a_restore_writes_each_object_once(
 
 
 def test_a_refused_upload_shows_in_the_status_until_one_succeeds(
-    node: MemoryNode, service: StrictS3
+    run: Run, node: MemoryNode, service: StrictS3, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     service.fault = refuse_writes(403, "AccessDenied")
     send_file(node)
@@ -111,6 +112,11 @@ def test_a_refused_upload_shows_in_the_status_until_one_succeeds(
     is_failing, warnings = status(node)
     assert is_failing
     assert "the latest upload of a file has failed: s3://" in warnings
+    state = memory_admin(node).status()
+    monkeypatch.setattr("nuntwist.cli.admin.admin", lambda *_: Mock(status=lambda: state))
+    outcome = run("-h", "http://a", "status")
+    assert outcome.status == 1
+    assert "Uploaded files cannot be stored" in outcome.err
     service.reset()
     send_file(node)
     is_failing, warnings = status(node)

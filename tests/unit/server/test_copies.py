@@ -438,6 +438,7 @@ def test_links_are_suspended_in_both_directions_and_say_so(copied: int) -> None:
 def test_a_declaration_is_refused_on_an_original_and_with_an_unknown_word() -> None:
     fleet = production(member)
     assert "nothing to declare" in fleet.ask(ORIGINAL, "declare-directory copy")[0]
+    assert "nothing to declare" in fleet.ask(ORIGINAL, "declare-directory moved")[0]
     directory(fleet)
     assert "takes moved or copy" in fleet.ask(COPY, "declare-directory copied")[0]
 

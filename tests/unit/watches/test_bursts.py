@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import SET
-from nuntwist.sessions.backlogs import Backlog
+from nuntwist.sessions.backlogs import QUEUED_KEY_MEMORY, Backlog
 from nuntwist.sessions.topics import KeyTopic
 from nuntwist.testing import MemoryNode, PageConnection
 from nuntwist.watches import catch_up, chunk_cache, large_steps
@@ -94,6 +94,19 @@ def site_with(**limits: int) -> Site:
 @pytest.fixture
 def only_small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catch_up, "LAST_BYTES", 0)
+
+
+@pytest.mark.usefixtures("only_small_steps")
+def test_the_lagging_pages_share_the_cost_of_their_backlog() -> None:
+    site = site_with(output_total=300_000)
+    crowd = slow_crowd(site, PATTERN, 3)
+    for turn in (1, 2):
+        write(site, rows(turn))
+        site.node.settle()
+    backlogs = site.node.node.pipeline.subscriptions.backlogs
+    shares = [backlogs.share_of(line.page.protocol.session) for line in crowd]
+    keys = 400 * (QUEUED_KEY_MEMORY + len("rows/000"))
+    assert shares == pytest.approx([keys / 3] * 3, rel=0.05)
 
 
 @pytest.mark.usefixtures("only_small_steps")

@@ -322,6 +322,19 @@ def test_a_clean_stop_stores_outcomes_and_does_not_penalise_unfinished_runs() ->
     assert ask(node, "get", key="done")["value"] == 1
 
 
+def test_a_clean_stop_does_not_bring_back_a_running_job_that_was_replaced() -> None:
+    files = SimulatedFiles()
+    node = start(Worker().app, files)
+    work(node, "first", key="k")
+    work(node, "second", key="k")
+    finished = Deferred.fromCoroutine(node.application.jobs.finish())
+    node.clock.advance(6)
+    assert finished.called
+    worker = Worker()
+    start(worker.app, killed(files))
+    assert worker.started == ["second"]
+
+
 def replica_set() -> tuple[MemorySet, dict[int, Worker]]:
     workers = {place: Worker() for place in (1, 2, 3)}
     nodes = MemorySet(plugins=lambda place: [workers[place].app])
@@ -355,6 +368,21 @@ def test_a_hand_over_is_not_counted_as_an_interruption() -> None:
         nodes.nodes[nodes.primary()].admin().send("set-secoundary")
     nodes.run(1.5)
     assert [job["attempts"] for job in jobs(nodes.nodes[nodes.primary()])] == [0]
+
+
+def test_a_successor_runs_once_after_the_primary_of_its_predecessor_is_cut_off() -> None:
+    nodes, workers = replica_set()
+    old = nodes.primary()
+    call_without_waiting(nodes.nodes[old])
+    nodes.run(1.5)
+    workers[old].db.call("schedule", {"job": "work", "args": {"name": "next"}, "after": 30})
+    nodes.run(1)
+    nodes.isolate(old)
+    nodes.run(15)
+    nodes.heal()
+    nodes.run(30)
+    started = [name for worker in workers.values() for name in worker.started]
+    assert sorted(started) == ["", "", "next"]
 
 
 def test_outages_of_the_primary_do_not_count_against_a_job_or_isolate_it() -> None:

@@ -192,6 +192,18 @@ def test_a_single_node_starts_if_the_first_of_several_unflushed_records_is_torn(
     assert opened(crashed).last.index == flushed
 
 
+def test_only_the_last_record_may_show_that_a_zeroed_one_was_committed() -> None:
+    files = SimulatedFiles()
+    log = opened(files)
+    for index in range(1, 11):
+        log.append(EPOCH, sized(index, 1_500), 9 if index == 10 else 0)
+    files.restart(power_lost=True)
+    files.contents[NAME][4 * SECTOR : 5 * SECTOR] = bytes(SECTOR)
+    forget_flushed(files)
+    with pytest.raises(CorruptData):
+        opened(files)
+
+
 def test_a_member_gets_a_torn_write_again_that_only_other_members_had_flushed() -> None:
     files = flushed_and_damaged(commits=True)
     forget_flushed(files)
