@@ -239,7 +239,7 @@ class Arguments:
     def _check_for_msgspec(self, hint: Any, about: str) -> None:
         def add_nested(kind: type) -> dict[str, Any]:
             if not is_pydantic_type(kind):
-                raise NotImplementedError
+                raise TypeError(f"the class {kind.__name__} is not supported")
             self._nested[kind] = Adapter(kind, by_name=self._by_name)
             return {"title": kind.__name__}
 

@@ -153,6 +153,11 @@ def test_a_hint_that_loads_keeps_the_value_and_is_enforced(
         function.decode(json.dumps({"x": invalid}).encode())
 
 
+def test_an_unsupported_class_of_a_parameter_is_named() -> None:
+    with pytest.raises(TypeError, match=r"cannot decode: the class Entries is not supported$"):
+        taking(list[Entries])
+
+
 def test_a_frozendict_is_treated_like_a_dict() -> None:
     given = {"a": {"name": "a", "colour": "red"}}
     items = taking(frozendict[str, Item]).decode(json.dumps({"x": given}).encode())["x"]
