@@ -191,7 +191,10 @@ class Survey:
         if not isinstance(variables, tuple) or is_pydantic_type(generic):
             return
         for variable in variables[len(get_args(hint)) :]:
-            if variable.has_default() and variable.__default__ not in (Any, variable.__bound__):
+            if not variable.has_default() or (variable, self._in_model) in self._visited:
+                continue
+            self._visited.add((variable, self._in_model))
+            if variable.__default__ not in (Any, variable.__bound__ or Any):
                 name = generic.__name__
                 self._exceed_msgspec(f"the default of {variable.__name__}; write {name}[...]")
                 self._visit(variable.__default__, place)
@@ -272,8 +275,6 @@ class Survey:
             self._visit_field_metadata(metadata, place)
         self._visit_generic_bases(kind)
         self._visit_extra_items(kind)
-        for base in ancestry(kind):
-            self._visit_type_defaults(base, f" in a base of {kind.__name__}")
 
     def _visit_extra_items(self, kind: Any) -> None:
         """Visit the ``extra_items`` of a ``TypedDict``, which msgspec would drop."""
@@ -286,11 +287,13 @@ class Survey:
     def _visit_generic_bases(self, kind: Any) -> None:
         """Visit generic base classes, as in ``class A(Box[Id])``. Only msgspec applies their type
         arguments."""
-        bases = [base for parent in kind.__mro__ for base in vars(parent).get("__orig_bases__", ())]
+        place = f" in a base of {kind.__name__}"
+        bases = list(ancestry(kind))
+        for base in bases:
+            self._visit_type_defaults(base, place)
         for argument in (argument for base in bases for argument in get_args(base)):
             if isinstance(argument, TypeVar):
                 continue
-            place = f" in a base of {kind.__name__}"
             before = self._constraints
             self._visit(argument, place)
             if self._constraints > before or is_pydantic_type(argument):

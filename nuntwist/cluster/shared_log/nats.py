@@ -24,7 +24,7 @@ from functools import partial
 from http.client import HTTPException
 from typing import Any, Final, cast
 from urllib.parse import parse_qsl, unquote, urlsplit
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 from nats.aio.client import Client
 from nats.aio.msg import Msg
@@ -579,8 +579,9 @@ def _check_syncing(monitors: list[str]) -> Iterator[str]:
     if not monitors:
         yield f"NUN_OPLOG has no option monitor, so the NATS servers are not checked. {advice}"
     for monitor in monitors:
+        opener = build_opener(ProxyHandler({}), HTTPSHandler(context=client_context()))
         try:
-            with build_opener(ProxyHandler({})).open(f"{monitor}/varz", timeout=2) as response:
+            with opener.open(f"{monitor}/varz", timeout=2) as response:
                 config = json.load(response)["jetstream"]["config"]
         except OSError, HTTPException, ValueError, LookupError, TypeError:
             # One server that is down must not keep nodes from starting.

@@ -5,9 +5,11 @@ from __future__ import annotations
 import base64
 import json
 import os
+import ssl
 import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +24,7 @@ from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.errors import EngineUnavailable, StartError
 from nuntwist.interfaces import Engine
 from nuntwist.testing.conformance.shared_log import SharedLogConformance, fill, read_all
+from tests.support.browsers.domain import served
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.harness import LIMIT
 from tests.support.servers.nats import (
@@ -135,6 +138,31 @@ def test_a_server_with_unsafe_settings_is_refused(tmp_path: Path) -> None:
     with single(tmp_path, "max_payload: 65536", sync="2m") as server:
         assert "max_payload is 65536" in refusal(url_of(server.port))
         assert "sync_interval" in refusal(f"{url_of(server.port)}?monitor={server.monitor}")
+
+
+def test_the_settings_are_checked_on_a_monitoring_port_with_a_private_authority(
+    one: NatsServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    authority = Authority(tmp_path / "ca", has_key_usage=False)
+    key, cert = authority.issue(tmp_path / "server")
+    monkeypatch.setenv("SSL_CERT_FILE", str(authority.file))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(cert, key)
+
+    class Monitor(BaseHTTPRequestHandler):
+        def setup(self) -> None:
+            self.request = context.wrap_socket(self.request, server_side=True)
+            super().setup()
+
+        def do_GET(self) -> None:
+            self.send_response(200)
+            body = b'{"jetstream": {"config": {"sync_always": false}}}'
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    with served(Monitor) as address:
+        assert "does not sync" in refusal(f"{url_of(one.port)}?monitor=https://{address}")
 
 
 def test_an_old_server_is_refused(one: NatsServer, monkeypatch: pytest.MonkeyPatch) -> None:

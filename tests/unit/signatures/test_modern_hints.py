@@ -2,6 +2,7 @@
 only on demand in this module, because it does not import ``annotations`` from ``__future__``."""
 
 import json
+import math
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -9,10 +10,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Never, ReadOnly, TypedDict
 
 import pytest
 from msgspec import Meta, Struct
-from pydantic import BaseModel, PositiveInt
+from pydantic import BaseModel, PositiveInt, RootModel
 
 from nuntwist.app import App, Id
 from nuntwist.client import Entries, WrongType
+from nuntwist.client.errors import NotJSON
 from nuntwist.client.values import decoder, encode
 from nuntwist.client.values.conversion import unknown_fields
 from nuntwist.client.values.sort_order import check_order
@@ -42,6 +44,16 @@ class BareReference(Reference):
 
 @dataclass
 class Box[T = Any]:
+    content: T
+
+
+@dataclass
+class Reply[T = None]:
+    content: T
+
+
+@dataclass
+class Chain[T = Chain | int]:
     content: T
 
 
@@ -108,6 +120,8 @@ def taking(hint: Any) -> Function:
         (Reference, r"the default of T; write Reference\[\.\.\.\]"),
         (list[Reference | None], "the default of T"),
         (BareReference, "the default of T"),
+        (Reply, "the default of T"),
+        (Chain, "the default of T"),
         (Pairs[str], "the default of V"),
         (Scores, "the `extra_items` of Scores"),
         (MoreScores, "the `extra_items` of MoreScores"),
@@ -163,6 +177,8 @@ def test_a_frozendict_is_treated_like_a_dict() -> None:
     items = taking(frozendict[str, Item]).decode(json.dumps({"x": given}).encode())["x"]
     assert bytes(encode(items)) == b'{"a":{"name":"a","count":3}}'
     assert list(unknown_fields(given, items)) == [("a", "colour")]
+    with pytest.raises(NotJSON, match="not finite"):
+        encode(RootModel[Any](frozendict(a=math.nan)))
 
 
 def test_a_read_only_decimal_cannot_be_sorted() -> None:
