@@ -25,19 +25,6 @@ MODULES: Final = {
 
 _IMPORT: Final = re.compile(rb'^import (?:type )?\{[^}]*\} from "\./(\w+)\.js";\n', re.MULTILINE)
 _EXPORT: Final = re.compile(rb"^export (?:\{\};)?", re.MULTILINE)
-_TRAILING_SEPARATOR: Final = re.compile(rb",\n(?= *[)\]}])|;\n(?= *})")
-_LINE_BREAK: Final = re.compile(rb"(?<=[)}])\n")
-_CONST: Final = re.compile(rb"(?<=[;{}(])const\b")
-
-
-def _minified(text: bytes) -> bytes:
-    """Remove the comments and the white space of a module, and the commas and semicolons that the
-    formatter puts before a closing bracket, and shorten ``const`` to ``let``.
-
-    This relies on the formatter's semicolons. No string of the module may span several lines.
-    """
-    minified: bytes = jsmin(_TRAILING_SEPARATOR.sub(b"\n", text))
-    return _CONST.sub(b"let", _LINE_BREAK.sub(b"", minified))
 
 
 def joined(template: str, entry: str = "nuntwist") -> bytes:
@@ -73,12 +60,12 @@ def module_response(path: bytes) -> tuple[bytes, Headers]:
     if path == b"/nuntwist.js":
         # Import the cache module under a prefixed name, so that an application can serve its own
         # ``/cache.js`` from the public directory.
-        text = _minified(joined("{}.js")).replace(b'"./cache.js"', b'"./nuntwist-cache.js"')
+        text = jsmin(joined("{}.js")).replace(b'"./cache.js"', b'"./nuntwist-cache.js"')
         text = text.replace(b"SERVED_URL=undefined", b"SERVED_URL=import.meta.url")
     elif path == b"/nuntwist-cache.js":
-        text = _minified(joined("{}.js", "cache"))
+        text = jsmin(joined("{}.js", "cache"))
     elif path == b"/nuntwist-accounts.js":
-        text = _minified(files("nuntwist.web").joinpath("accounts.js").read_bytes())
+        text = jsmin(files("nuntwist.web").joinpath("accounts.js").read_bytes())
     else:
         text = joined("types/{}.d.ts")
     headers = (

@@ -1,14 +1,14 @@
-"""The node minifies the client with regular expressions. A real parser checks the result."""
+"""The node minifies the client with rjsmin, which is no parser. A real one checks the result."""
 
 from __future__ import annotations
 
-import re
 import subprocess
 from pathlib import Path
 
 import pytest
+from rjsmin import jsmin
 
-from nuntwist.net.http.nuntwist_js import _minified, joined
+from nuntwist.net.http.nuntwist_js import joined
 from tests.support.npm import link_packages
 
 ACCOUNTS = Path(__file__).parents[3] / "nuntwist/web/accounts.js"
@@ -21,7 +21,7 @@ def test_minifying_keeps_the_meaning_of_a_module(name: str, tmp_path: Path) -> N
     def normalized(text: bytes) -> list[bytes]:
         command = [tmp_path / "node_modules/.bin/esbuild", "--minify-whitespace"]
         output = subprocess.run(command, input=text, capture_output=True, check=True).stdout
-        return re.sub(rb"\bconst\b", b"let", output).split(b";")
+        return output.split(b";")
 
     source = ACCOUNTS.read_bytes() if name == "accounts" else joined("{}.js", name)
-    assert normalized(_minified(source)) == normalized(source)
+    assert normalized(jsmin(source)) == normalized(source)

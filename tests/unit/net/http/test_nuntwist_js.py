@@ -61,9 +61,8 @@ def test_each_served_module_can_be_parsed(path: str) -> None:
     assert done.returncode == 0, done.stderr[-500:].decode()
 
 
-def test_the_javascript_client_is_at_most_41_kib_with_gzip() -> None:
-    # The size differs by about 100 bytes between builds of zlib.
-    assert len(gzip.compress(module_response(b"/nuntwist.js")[0])) <= 41 * 1024
+def test_the_javascript_client_is_at_most_48_kib_with_gzip() -> None:
+    assert len(gzip.compress(module_response(b"/nuntwist.js")[0])) <= 48 * 1024
 
 
 def test_private_names_are_served_unchanged_so_that_stack_traces_are_readable() -> None:
