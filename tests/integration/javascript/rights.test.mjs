@@ -1,11 +1,10 @@
 // Watches whose rights come and go. test_rights.py runs this file against a node of this release,
-// and against one of the previous release, which may not send `granted`.
+// and against one of the previous release.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect } from "../../../nuntwist/web/nuntwist.js";
 
-const ONLY_CURRENT = { skip: process.env.NUNTWIST_RELEASE !== "current" };
 let lastRoom = 0;
 
 async function until(condition) {
@@ -66,7 +65,7 @@ test("a page that leaves a room gets the error", async (t) => {
   assert.deepEqual(seen, [1, 0, "forbidden"]);
 });
 
-test("watches and listeners follow a right that somebody else changes", ONLY_CURRENT, async (t) => {
+test("watches and listeners follow a right that somebody else changes", async (t) => {
   const { db, host, sockets, room, member, watch } = await scene(t);
   const watches = [watch(`${room}*`), watch(`${room}*`, { limit: 5 })];
   const heard = [];
@@ -92,7 +91,7 @@ test("watches and listeners follow a right that somebody else changes", ONLY_CUR
 });
 
 for (const action of ["a revocation", "an unwatch"]) {
-  test(`${action} during a burst neither disconnects nor freezes a page`, ONLY_CURRENT, async (t) => {
+  test(`${action} during a burst neither disconnects nor freezes a page`, async (t) => {
     const { db, host, sockets, room, member, watch } = await scene(t);
     await db.set(member, true);
     const messages = watch(`${room}*`);

@@ -40,7 +40,7 @@ def test_watches_follow_the_rights_of_their_user(
         Admin(url, USER, PASSWORD).set_rules("rooms", RULES)
         done = subprocess.run(
             [node_js(), "--test", str(script)],
-            env=os.environ | {"NUNTWIST_URL": url, "NUNTWIST_RELEASE": release},
+            env=os.environ | {"NUNTWIST_URL": url},
             capture_output=True,
             text=True,
             timeout=120,

@@ -129,8 +129,6 @@ def test_the_previous_release_reads_the_snapshots_the_log_and_the_backup_of_a_no
     ):
         loaded = nun_db(*CREDENTIALS, "--host", url(restored), "restore", str(backup))
         assert loaded.returncode == 0, loaded.stderr
-        # Only the previous release takes the padding of the log for an incomplete record.
-        assert "bytes of an incomplete last record" in downgraded.log
         for old_node in (downgraded, restored):
             with connect(url(old_node), "app", timeout=LIMIT) as visitor:
                 assert visitor.query("notes/*") == notes

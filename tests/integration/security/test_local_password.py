@@ -31,8 +31,9 @@ from tests.support.processes.harness import (
     with_limits,
 )
 from tests.support.processes.workers import paused, worker_of
-from tests.support.upgrades.release import previous_release as previous_release  # a fixture
+from tests.support.upgrades.release import extract_commit
 
+RELEASE_2_6_0 = "4af79a88cab81c311553f61ca668b62c3a2b966a"
 LOCAL = "Host: localhost\r\n"
 UPGRADE = (
     "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
@@ -191,10 +192,12 @@ def test_only_the_nodes_of_the_same_user_can_join(tmp_path: Path, free_port: int
         assert "is ready" not in other.log
 
 
-def test_secrets_that_the_previous_release_has_sealed_still_open(
-    tmp_path: Path, previous_release: Path
+def test_secrets_that_were_sealed_with_the_former_default_password_still_open(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    with process(tmp_path, PYTHONPATH=str(previous_release)) as node:
+    code = tmp_path_factory.mktemp("code")
+    extract_commit(RELEASE_2_6_0, code)
+    with process(tmp_path, PYTHONPATH=str(code)) as node:
         node.post(f"auth nun nun-pwd; create-db d t; use-db d t; set-signing-keys keep {SECRET}")
     token = encode_jwt({"db": "d", "sub": "a", "exp": 2**33, "permissions": "r *"}, SECRET, "HS256")
     with process(tmp_path) as node, connect(url(node), "d", token=token) as db:

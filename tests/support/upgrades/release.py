@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.processes.harness import ROOT
 
-PREVIOUS_RELEASE = "4af79a88cab81c311553f61ca668b62c3a2b966a"
-"""The commit of release 2.6.0."""
+PREVIOUS_RELEASE = "63dc67555d71ae9d386872af3001876d2c6fefed"
+"""The commit of release 3.0.0."""
 CROWD = "tests/integration/javascript/crowd.mjs"
 """A program that runs 200 JavaScript clients of the release in whose folder it is."""
 
@@ -25,8 +25,6 @@ rolling_changes = pytest.mark.parametrize(
 @pytest.fixture(scope="module")
 def previous_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a folder with the code of the previous release."""
-    if not (ROOT / ".git").exists() or (ROOT / ".git/shallow").exists():
-        pytest.skip("this checkout lacks the history of the repository")
     folder = tmp_path_factory.mktemp("previous-release")
     extract_commit(PREVIOUS_RELEASE, folder, CROWD)
     return folder
@@ -34,6 +32,8 @@ def previous_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def extract_commit(commit: str, folder: Path, *more_paths: str) -> None:
     """Put the packages of a commit into a folder, which can then be the ``PYTHONPATH``."""
+    if not (ROOT / ".git").exists() or (ROOT / ".git/shallow").exists():
+        pytest.skip("this checkout lacks the history of the repository")
     command = ["git", "archive", commit, "nuntwist", "twisted", *more_paths]
     archive = subprocess.check_output(command, cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
