@@ -17,12 +17,18 @@ const bytesOf = (text) =>
     String.fromCharCode(...new TextEncoder().encode(character)),
   );
 
+/** If some bytes begin with the sort key of a time with three decimals, as a `Date` has, extend it to
+ * the six that Python writes. @param {string} bytes */
+const padTime = (bytes) =>
+  // oxlint-disable-next-line no-control-regex
+  bytes.replace(/^\x05\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}(?=Z\0\x01)/, "$&000");
+
 /** The bytes by which a JSON value is sorted. The first byte is the rank of its type.
  * @param {any} value */
 const sortKey = (value) => {
   if (typeof value === "string") {
     const bytes = bytesOf(value.slice(0, MAX_STRING)).slice(0, MAX_STRING);
-    return `\x05${bytes.replaceAll("\0", "\0\xff")}\0\x01`;
+    return padTime(`\x05${bytes.replaceAll("\0", "\0\xff")}\0\x01`);
   }
   if (typeof value === "number") {
     const bytes = new Uint8Array(8);
@@ -68,5 +74,6 @@ export const placeOf = (query, key, value) => {
   // sort position in base64.
   const opaque = /^_c[\da-f]{8}([\w-]+)$/.exec(after)?.[1];
   const cursor = opaque ? atob(opaque.replaceAll("-", "+").replaceAll("_", "/")) : bytesOf(after);
-  if (reverse ? place < cursor : place > cursor) return place;
+  const start = order_by ? padTime(cursor) : cursor;
+  if (reverse ? place < start : place > start) return place;
 };

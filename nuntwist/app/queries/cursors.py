@@ -18,6 +18,7 @@ from msgspec import json
 from nuntwist.access.tokens.user_ids import proof_key
 from nuntwist.app.queries.pages import PageRequest
 from nuntwist.database.database import StoredDatabase
+from nuntwist.database.queries.field_index import pad_time
 from nuntwist.database.queries.query import IndexQuery
 from nuntwist.database.ranges import END, NEXT, Range
 from nuntwist.errors import wrong_parameters
@@ -36,7 +37,7 @@ class PageCursors:
         secret = proof_key(database)
         self._cipher = AESSIV(hmac.digest(secret, b"page cursors " + subject, "sha512"))
         self._id_key = hmac.digest(secret, b"row ids " + subject, "sha512")
-        self._is_reverse = query.reverse
+        self._query = query
 
     def id_of(self, key: bytes) -> str:
         """Return an id of a row that does not reveal its key."""
@@ -54,7 +55,7 @@ class PageCursors:
 
         :raise CommandError: if a cursor is forged, or belongs to another query.
         """
-        if self._is_reverse:
+        if self._query.reverse:
             low = self._decrypt(page.until) if page.until else b""
             high = self._decrypt(page.after) if page.after else END
         else:
@@ -68,4 +69,5 @@ class PageCursors:
         except InvalidTag, ValueError:
             reason = "the cursor does not belong to this query: begin again at the first page"
             raise wrong_parameters(reason, {"reason": "unknown_cursor"}) from None
-        return padded.rpartition(_PADDING_START)[0]
+        row = padded.rpartition(_PADDING_START)[0]
+        return row if self._query.field is None else pad_time(row, len(self._query.wanted))

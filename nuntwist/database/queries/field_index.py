@@ -10,6 +10,9 @@ A number is encoded as in the tuple layer of FoundationDB: the bits of its doubl
 that they sort bytewise. The difference between an integer and its double is appended, so that
 whole numbers of any size sort exactly.
 
+JavaScript writes a time with three decimals, and Python with six. Both get the sort key of the
+longer form, so that the same instant compares as equal.
+
 An index may sort by several fields, whose sort keys are then concatenated. The keys that pass a
 filter (``where``) on the first fields are those whose items have a common prefix, so one index
 serves all values of the filter.
@@ -54,6 +57,9 @@ LONG_VALUE: Final = 1_024
 """An index remembers the items of values that have more bytes than this."""
 _NULL, _FALSE, _TRUE, _NUMBER, _STRING, _OTHER = (bytes([rank]) for rank in range(1, 7))
 _STRING_END: Final = b"\x00\x01"
+_SHORT_TIME: Final = re.compile(rb"\x05\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}(?=Z\x00\x01)")
+"""Matches the sort key of a time with three decimals, up to the last decimal."""
+_SHORT_TIME_LENGTH: Final = len("2026-01-01T00:00:00.000Z")
 _DOUBLE = struct.Struct(">d")
 _SORTED = struct.Struct(">QH")
 _POSITIVE: Final = struct.Struct(">cdH")
@@ -89,8 +95,16 @@ def sort_key(value: object) -> bytes:
         return _NUMBER + _SORTED.pack(bits, 0 if rest < 0 else 2 * _MIDDLE - 1) + whole_rest
     if isinstance(value, str):
         text = value[:MAX_STRING].encode()[:MAX_STRING]
-        return _STRING + text.replace(b"\x00", b"\x00\xff") + _STRING_END
+        encoded = _STRING + text.replace(b"\x00", b"\x00\xff") + _STRING_END
+        return pad_time(encoded) if len(text) == _SHORT_TIME_LENGTH else encoded
     return _NULL if value is None else _OTHER
+
+
+def pad_time(item: bytes, start: int = 0) -> bytes:
+    """If the sort key at the offset ``start`` of an item is a time with three decimals, extend it
+    to six. Cursors need this too, because those of release 3.0.0 hold the time as it is stored."""
+    time = _SHORT_TIME.match(item, start)
+    return item if time is None else item[: time.end()] + b"000" + item[time.end() :]
 
 
 def range_of_type(bound: bytes) -> tuple[bytes, bytes]:

@@ -14,7 +14,7 @@ from msgspec import Meta, Raw, Struct, ValidationError, field, json, structs
 
 from nuntwist.database.json_values import is_json, query_pattern_of
 from nuntwist.database.queries.array_index import check_paths, is_array
-from nuntwist.database.queries.field_index import MAX_STRING, range_of_type, sort_key
+from nuntwist.database.queries.field_index import MAX_STRING, pad_time, range_of_type, sort_key
 from nuntwist.database.queries.query import MAX_IN_WINDOW, MAX_WHERE, IndexQuery
 from nuntwist.database.ranges import END, NEXT, Range
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
@@ -221,8 +221,10 @@ def _item_of(cursor: str, path: tuple[str, ...] | None, where: _Paths, wanted: b
     if parts is not None and parts[1] == _tag(path, where, wanted):
         with suppress(ValueError):
             item = base64.urlsafe_b64decode(parts[2] + "=" * (-len(parts[2]) % 4))
-            if path is None or sort_key(None) <= item[:1] <= sort_key([]):
+            if path is None:
                 return item
+            if sort_key(None) <= item[:1] <= sort_key([]):
+                return pad_time(item)
     raise wrong_parameters(
         "`after` takes the `next` of a query with the same `order_by` and `where`"
     )
