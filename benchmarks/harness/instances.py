@@ -55,6 +55,7 @@ class InstanceGroup:
             "NUN_CLUSTER_SECRET": "the-secret-of-the-instances",
             "NUN_TRUSTED_PROXIES": "127.0.0.0/24",
             "ACCOUNTS_ORIGIN": f"http://{SITE}",
+            "ACCOUNTS_SIGN_UP": "open",
             "ACCOUNTS_MAIL": "smtp://127.0.0.1:1",
             "ACCOUNTS_TOKEN_SECONDS": str(settings.lifetime),
             "NUN_MAX_CONNECTIONS": str(settings.max_connections or "auto"),

@@ -303,6 +303,7 @@ class ServedApplication(Node):
     def environment(self) -> dict[str, str]:
         return {
             "ACCOUNTS_ORIGIN": self.http_url,
+            "ACCOUNTS_SIGN_UP": "open",
             "ACCOUNTS_MAIL": f"smtp://{HOST}:1",
             **super().environment(),
             "PORT": str(self._http),

@@ -199,7 +199,11 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
 
 
 def _template(bench: Bench, tree: Path, mail: str) -> ServedApplication:
-    variables = {"ACCOUNTS_ORIGIN": f"http://{SITE}", "ACCOUNTS_MAIL": f"smtp://{mail}"}
+    variables = {
+        "ACCOUNTS_ORIGIN": f"http://{SITE}",
+        "ACCOUNTS_SIGN_UP": "open",
+        "ACCOUNTS_MAIL": f"smtp://{mail}",
+    }
     server = ServedApplication(bench.fresh_directory(), tree, variables)
     init = [sys.executable, "-m", "nuntwist.cli", "init", "--accounts", str(server.directory)]
     subprocess.run(init, cwd=tree, check=True, capture_output=True)

@@ -333,6 +333,24 @@ def _clients(given: Mapping[str, str]) -> dict[str, dict[str, str]]:
     return clients
 
 
+def has_accounts(directory: Path) -> bool:
+    """Whether a server or a restore has created the accounts in a directory."""
+    return os.path.isfile(directory / SECRET_FILE)
+
+
+def require_sign_up(environ: Mapping[str, str]) -> None:
+    """Raise AccountsStartError unless the operator has said who may sign up.
+
+    Call this before production creates its accounts. It never sees the ``.env`` in which a
+    developer may have limited sign-up, so the default would admit outsiders unnoticed.
+    """
+    if "ACCOUNTS_SIGN_UP" not in environ:
+        raise AccountsStartError(
+            "Set ACCOUNTS_SIGN_UP to say who may create an account: open, closed, or domains such"
+            " as example.edu,staff.example.edu."
+        )
+
+
 def sign_up_policy(environ: Mapping[str, str]) -> SignUpPolicy:
     """Return the value of ``ACCOUNTS_SIGN_UP``, or raise AccountsStartError."""
     # An empty value is refused, because a list of domains that got lost must not admit everybody.

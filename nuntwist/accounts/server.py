@@ -19,7 +19,12 @@ from waitress.channel import HTTPChannel
 from waitress.server import create_server
 
 from nuntwist.accounts import outbox
-from nuntwist.accounts.config import THREADS, AccountsStartError, AccountsUnreachable
+from nuntwist.accounts.config import (
+    THREADS,
+    AccountsStartError,
+    AccountsUnreachable,
+    require_sign_up,
+)
 from nuntwist.accounts.headers import ReducingParser
 from nuntwist.accounts.static_files import serve_static_files
 from nuntwist.base.addresses import join_address
@@ -87,12 +92,15 @@ def _clean_forever() -> None:
 def _set_up_database(on_waiting: Callable[[], None] | None) -> None:
     from nuntwist.accounts import database
 
+    schema = settings.SCHEMA
     while True:
         try:
+            if schema and not (settings.CONFIG.is_development or schema.exists()):
+                require_sign_up(os.environ)
             database.set_up()
             return
         except AccountsUnreachable as error:
-            if not (on_waiting and settings.SCHEMA and settings.SCHEMA.is_temporary(error)):
+            if not (on_waiting and schema and schema.is_temporary(error)):
                 raise
             _logger.warning("%s The accounts server keeps trying.", error)
             on_waiting()

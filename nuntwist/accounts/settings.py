@@ -31,6 +31,8 @@ if isinstance(CONFIG.store, config.PostgresLocation):
 else:
     SCHEMA = None
     SESSION_LOCKS = None
+    if not (CONFIG.is_development or config.has_accounts(CONFIG.store)):
+        config.require_sign_up(environ)
     SECRET_KEY = config.open_data(CONFIG.store)
     DATABASES = {
         "default": {

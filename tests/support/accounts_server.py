@@ -45,6 +45,7 @@ def set_up_django() -> None:
     variables = {
         "DJANGO_SETTINGS_MODULE": "nuntwist.accounts.settings",
         "ACCOUNTS_ORIGIN": ORIGIN,
+        "ACCOUNTS_SIGN_UP": "open",
         "ACCOUNTS_DATA": directory,
         "ACCOUNTS_MAIL": "smtp://mail.test",
         "ACCOUNTS_GITHUB_ID": "id",

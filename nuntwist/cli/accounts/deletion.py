@@ -122,6 +122,6 @@ def _warn_of_return(email: str) -> None:
     policy = sign_up_policy(os.environ)
     if "ACCOUNTS_SIGN_UP" not in os.environ:
         # The server may read the setting from a file that this command does not know.
-        say("If sign-up is open, as it is by default, the person can return under a new id.")
+        say("If sign-up is open, the person can return under a new id.")
     elif policy.is_open or policy.lists(email.rpartition("@")[2]):
         say("Sign-up is open to this address, so the person can return under a new id.")

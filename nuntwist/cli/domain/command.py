@@ -12,12 +12,9 @@ from typing import Final
 import click
 
 from nuntwist.access.rules import parser
-from nuntwist.accounts.config import sign_up_policy
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.output import CliError, printable, say
-from nuntwist.cli.python_client import client_errors
-from nuntwist.client.env_file import ENV_FILE, read_variables
 
 TEMPLATES: Final = Path(__file__).with_name("templates")
 DEFAULT_OUTPUT: Final = ".domain"
@@ -81,16 +78,13 @@ def domain(
         raise CliError("The name of the database may have only letters, digits, _, . and - here.")
     has_accounts = _uses_accounts(checked_rules(folder))
     files = domain_files(address, name, has_accounts=has_accounts, tls_internal=tls_internal)
-    if has_accounts:
-        setting = f"_SIGN_UP={_sign_up_of(folder)}\n"
-        files["accounts.env"] = files["accounts.env"].replace("_SIGN_UP=open\n", setting)
     output = output or folder / DEFAULT_OUTPUT
     _write(output, files, force)
     say(printable(f"Wrote the files for https://{address} into {output}."))
     say("As root on the server, with Caddy, nuntwist in /opt/nuntwist and a release in /srv/app:")
     say(printable(f"  {shlex.quote(str(output.absolute() / 'install'))}"))
     if has_accounts:
-        say("  editor /etc/nuntwist/accounts.env    # set ACCOUNTS_MAIL")
+        say("  editor /etc/nuntwist/accounts.env    # set ACCOUNTS_SIGN_UP and ACCOUNTS_MAIL")
     say("  activate-release NAME    # serves /srv/app/NAME")
     if not has_accounts:
         say("If the application gets accounts later, add --force and repeat all of this.")
@@ -137,15 +131,6 @@ def _uses_accounts(text: str) -> bool:
         provider.name == "account" and provider.issuers[0].endswith("/accounts")
         for provider in rules.providers
     )
-
-
-def _sign_up_of(folder: Path) -> str:
-    """Return ``ACCOUNTS_SIGN_UP`` of the application's ``.env``, so that a closed application does
-    not become open when it is deployed."""
-    with client_errors():
-        variables = read_variables(folder / ENV_FILE)
-    policy = sign_up_policy(variables)
-    return ",".join(policy.domains) or ("open" if policy.is_open else "closed")
 
 
 def _checked_domain(address: str) -> str:

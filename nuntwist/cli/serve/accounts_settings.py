@@ -40,7 +40,11 @@ def accounts_environment(of_node: Mapping[str, str]) -> dict[str, str]:
     if environment.get("ACCOUNTS_MAIL", "") in ("", "print"):
         raise CliError("Set ACCOUNTS_MAIL to a mail server, such as smtps://USER:PASSWORD@HOST.")
     _refuse_ignored_sign_up(environment)
-    if accounts_config.read(environment).is_development:
+    config = accounts_config.read(environment)
+    # This includes a trial on a loopback address, whose volume may later serve a public origin.
+    if isinstance(config.store, Path) and not accounts_config.has_accounts(config.store):
+        accounts_config.require_sign_up(environment)
+    if config.is_development:
         remark("Warning: ACCOUNTS_ORIGIN is a loopback address, so accounts have no rate limits.")
     return environment | accounts_config.MALLOC_VARIABLES
 

@@ -34,7 +34,12 @@ from tests.support.processes.visitor import ORIGIN, PHOTO_RULE, Visitor
 from tests.support.servers.debian import PYTHON, debian_root, require_containers, wheelhouse
 
 NUN_DB = (sys.executable, "-m", "nuntwist.cli")
-SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "ACCOUNTS_ORIGIN": ORIGIN}
+SETTINGS = {
+    "NUN_USER": "admin",
+    "NUN_PWD": "a-long-password",
+    "ACCOUNTS_ORIGIN": ORIGIN,
+    "ACCOUNTS_SIGN_UP": "open",
+}
 RULES = """
 [keys.event]
 read = "signed-in"

@@ -81,6 +81,18 @@ def test_a_failed_start_prints_one_sentence(tmp_path: Path) -> None:
             assert result.stderr.startswith(beginning)
 
 
+def test_production_creates_its_accounts_only_when_it_knows_who_may_sign_up(tmp_path: Path) -> None:
+    production = ["env", "ACCOUNTS_ORIGIN=https://a.test"]
+    env = environment(tmp_path)
+    result = subprocess.run([*production, *COMMAND], env=env, capture_output=True, text=True)
+    assert (result.returncode, list(tmp_path.iterdir())) == (1, [])
+    assert result.stderr.startswith("Set ACCOUNTS_SIGN_UP to say who may create an account")
+    # The second start is that of an existing installation.
+    for setting in (["ACCOUNTS_SIGN_UP=closed"], []):
+        with running(tmp_path, [*production, *setting, *COMMAND]) as (_, address):
+            assert address.startswith("127.0.0.1:")
+
+
 def test_a_password_is_set_from_standard_input_while_the_server_runs(tmp_path: Path) -> None:
     command = [*COMMAND, "set-password", "demo@a.test", "--create"]
     variables = os.environ | {"ACCOUNTS_DATA": str(tmp_path)}

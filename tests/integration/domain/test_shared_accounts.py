@@ -106,6 +106,7 @@ def site_of(count: int, **variables: str) -> Iterator[Site]:
     with ExitStack() as stack:
         environment = clean_environment(
             ACCOUNTS_ORIGIN=ORIGIN,
+            ACCOUNTS_SIGN_UP="open",
             ACCOUNTS_ADDRESS="127.0.0.1:0",
             ACCOUNTS_MAIL=f"smtp://{stack.enter_context(served(SlowMail))}",
             ACCOUNTS_PASSWORDS="on",
@@ -378,7 +379,7 @@ def test_the_commands_work_on_postgres_and_a_backup_moves_in_both_directions(
 
 
 def test_a_database_that_cannot_be_used_stops_the_start(postgres: Postgres) -> None:
-    settings = {"ACCOUNTS_ORIGIN": ORIGIN, "ACCOUNTS_MAIL": "print"}
+    settings = {"ACCOUNTS_ORIGIN": ORIGIN, "ACCOUNTS_SIGN_UP": "open", "ACCOUNTS_MAIL": "print"}
     with postgres.pooler("pool_mode = transaction") as pooled:
         for url, reason in (
             (pooled, "set pool_mode = session"),
@@ -388,3 +389,17 @@ def test_a_database_that_cannot_be_used_stops_the_start(postgres: Postgres) -> N
             assert (status, output.count("\n")) == (1, 1)
             assert reason in output
             assert PASSWORD not in output
+
+
+def test_production_creates_its_tables_only_when_it_knows_who_may_sign_up(
+    postgres: Postgres,
+) -> None:
+    database = {"ACCOUNTS_POSTGRES_URL": postgres.url, "NUN_SET_NAME": "first_start"}
+    settings = database | {"ACCOUNTS_ORIGIN": ORIGIN, "ACCOUNTS_MAIL": "print"}
+    status, output = nun_db("accounts", **settings)
+    assert (status, output.startswith("Set ACCOUNTS_SIGN_UP to say")) == (1, True)
+    assert "There are no accounts" in nun_db("accounts", "list", **database)[1]
+    with site_of(1, **database):
+        pass
+    # An existing installation gets as far as its address.
+    assert "ACCOUNTS_ADDRESS must be" in nun_db("accounts", **settings, ACCOUNTS_ADDRESS=":x")[1]

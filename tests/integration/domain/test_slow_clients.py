@@ -81,6 +81,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         port=accounts_port,
         cwd=place,
         ACCOUNTS_ORIGIN=f"https://localhost:{port}",
+        ACCOUNTS_SIGN_UP="open",
         ACCOUNTS_ADDRESS=address,
         ACCOUNTS_DATA=str(place / "accounts"),
         ACCOUNTS_MAIL="print",

@@ -150,6 +150,8 @@ def install(machine: Machine) -> str:
     assert "ACCOUNTS_MAIL must be" in machine.run("activate-release v1", status=1)
     machine.run("test ! -e /srv/app/current; systemctl stop accounts")
     machine.run("sed -i s/mistyped/print/ /etc/nuntwist/accounts.env")
+    assert "ACCOUNTS_SIGN_UP must be" in machine.run("activate-release v1", status=1)
+    machine.run("systemctl stop accounts; sed -i s/UP=$/UP=open/ /etc/nuntwist/accounts.env")
     output = machine.run(documented("Start the application"))
     return re.findall(r"for back ends: (\w+)", output)[0]
 

@@ -62,6 +62,7 @@ class Original:
             "NUN_S3_KEY_ID": KEY_ID,
             "NUN_S3_SECRET_KEY": SECRET,
             "ACCOUNTS_ORIGIN": ORIGIN,
+            "ACCOUNTS_SIGN_UP": "open",
             "ACCOUNTS_MAIL": f"smtp://{stack.enter_context(served(Mail))}",
         }
         succeed("init", "--accounts", directory / "notes")

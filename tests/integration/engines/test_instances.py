@@ -29,7 +29,12 @@ USES_APP_DATA = """
 import os, pathlib
 pathlib.Path(os.environ["NUN_APP_DATA"], "cache").touch()
 """
-SINGLE = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "ACCOUNTS_ORIGIN": ORIGIN}
+SINGLE = {
+    "NUN_USER": "admin",
+    "NUN_PWD": "a-long-password",
+    "ACCOUNTS_ORIGIN": ORIGIN,
+    "ACCOUNTS_SIGN_UP": "open",
+}
 Serve = Callable[..., Served]
 _numbers = itertools.count()
 

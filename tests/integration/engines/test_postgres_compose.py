@@ -109,6 +109,7 @@ def test_a_page_outlives_its_primary_all_instances_and_a_restart_of_postgresql(
             "NUN_USER": "admin",
             "NUN_PWD": "a-long-password",
             "NUN_CLUSTER_SECRET": "the-secret-of-the-instances",
+            "ACCOUNTS_SIGN_UP": "open",
             "ACCOUNTS_MAIL": f"smtp://{stack.enter_context(served(Mail))}",
         }
         instances: list[Served] = []

@@ -50,6 +50,7 @@ class Application:
             "NUN_CLUSTER_SECRET": "the-secret-of-the-instances",
             "NUN_OPLOG": url_of(self.postgres.port, host="postgres.test"),
             "ACCOUNTS_ORIGIN": ORIGIN,
+            "ACCOUNTS_SIGN_UP": "open",
             "ACCOUNTS_MAIL": f"smtp://{stack.enter_context(served(Mail))}",
             "PYTHONPATH": f"{folder}:{ROOT}",
         }

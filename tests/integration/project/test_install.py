@@ -274,6 +274,7 @@ def on_a_domain(programs: Path, folder: Path, place: Path) -> Iterator[str]:
     node["NUN_HTTP_ADDR"] = node_address
     node["NUN_ACCOUNTS_URL"] = f"http://{accounts_address}"
     accounts = settings("accounts.env")
+    accounts["ACCOUNTS_SIGN_UP"] = "open"
     accounts["ACCOUNTS_ADDRESS"] = accounts_address
     accounts["ACCOUNTS_NODE"] = f"http://{node_address}"
     accounts["ACCOUNTS_DATA"] = str(place / "accounts")

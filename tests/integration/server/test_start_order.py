@@ -81,6 +81,7 @@ SETTINGS = {
     "NUN_ELECTION_TIMEOUT": "200",
     "NUN_DEPLOY_RULES": "single-node",
     "ACCOUNTS_ORIGIN": "https://example.com",
+    "ACCOUNTS_SIGN_UP": "open",
     "ACCOUNTS_MAIL": "smtp://127.0.0.1",
     "PYTHONPATH": str(ROOT),
 }

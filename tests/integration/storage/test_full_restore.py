@@ -55,6 +55,7 @@ class FullServer:
             NUN_DBS_DIR=str(self.data),
             NUN_MAX_MEMORY=str(4 << 20),
             ACCOUNTS_ORIGIN="https://notes.test",
+            ACCOUNTS_SIGN_UP="open",
             ACCOUNTS_MAIL="smtp://mail.test",
         )
 

@@ -66,6 +66,7 @@ class Container:
             "NUN_PWD": "a-long-password",
             "NUN_FILES": f"s3://{BUCKET}/{self.root}/files",
             "ACCOUNTS_ORIGIN": ORIGIN,
+            "ACCOUNTS_SIGN_UP": "open",
             "ACCOUNTS_MAIL": f"smtp://{mail}",
         }
 

@@ -69,6 +69,7 @@ class PoweredMachine:
             NUN_PWD="a-long-password",
             NUN_DBS_DIR=str(self.data),
             ACCOUNTS_ORIGIN=ORIGIN,
+            ACCOUNTS_SIGN_UP="open",
             ACCOUNTS_MAIL=f"smtp://{mail}",
         )
 
@@ -204,7 +205,10 @@ def test_an_application_comes_back_after_each_power_cut(machine: PoweredMachine)
 
 def test_the_accounts_server_starts_after_a_crash_in_a_migration(tmp_path: Path) -> None:
     environment = clean_environment(
-        ACCOUNTS_DATA=str(tmp_path), ACCOUNTS_ORIGIN=ORIGIN, ACCOUNTS_MAIL="smtp://mail.test"
+        ACCOUNTS_DATA=str(tmp_path),
+        ACCOUNTS_ORIGIN=ORIGIN,
+        ACCOUNTS_SIGN_UP="open",
+        ACCOUNTS_MAIL="smtp://mail.test",
     )
     for script, status in ((CRASH_IN_MIGRATION + START_ACCOUNTS, 9), (START_ACCOUNTS, 0)):
         result = subprocess.run([sys.executable, "-c", script], env=environment, timeout=LIMIT)

@@ -94,6 +94,7 @@ class Machine:
             "NUN_PWD": "a-long-password",
             "NUN_DBS_DIR": str(root / "data"),
             "ACCOUNTS_ORIGIN": ORIGIN,
+            "ACCOUNTS_SIGN_UP": "open",
             "ACCOUNTS_MAIL": "smtp://mail.test",
         }
         self.services: dict[str, subprocess.Popen[bytes]] = {}

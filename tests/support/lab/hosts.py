@@ -129,6 +129,7 @@ class Lab:
             "NUN_TRUSTED_PROXIES": self.network.bridge_address,
             "NUN_METRICS_ADDR": f"0.0.0.0:{METRICS_PORT}",
             "ACCOUNTS_ORIGIN": ORIGIN,
+            "ACCOUNTS_SIGN_UP": "open",
             "ACCOUNTS_MAIL": f"smtp://{mail}",
         }
 

@@ -155,6 +155,7 @@ class DaySite:
             NUN_TRUSTED_PROXIES="127.0.0.1" if has_caddy else "",
             PORT=str(self.node_port),
             ACCOUNTS_ORIGIN=self.origin,
+            ACCOUNTS_SIGN_UP="open",
             ACCOUNTS_MAIL=f"smtp://{mail}",
         )
 

@@ -38,7 +38,11 @@ read = "role manager"
 def mail_settings(has_passwords: bool = True) -> Iterator[dict[str, str]]:
     """Run a mail server, and yield the settings of an accounts server that uses it."""
     with served(Mail) as address:
-        settings = {"ACCOUNTS_ORIGIN": ORIGIN, "ACCOUNTS_MAIL": f"smtp://{address}"}
+        settings = {
+            "ACCOUNTS_ORIGIN": ORIGIN,
+            "ACCOUNTS_SIGN_UP": "open",
+            "ACCOUNTS_MAIL": f"smtp://{address}",
+        }
         if has_passwords:
             settings["ACCOUNTS_PASSWORDS"] = "on"
         yield settings

@@ -102,8 +102,21 @@ def test_dev_keeps_its_server_if_the_value_is_invalid(tmp_path: Path) -> None:
         process.ensure_running(VALID | {"ACCOUNTS_SIGN_UP": "closd"})
 
 
+@pytest.mark.parametrize("origin", ["https://a.test", "http://localhost:3013"])
+def test_serve_creates_accounts_only_when_it_knows_who_may_sign_up(
+    tmp_path: Path, origin: str
+) -> None:
+    given = VALID | {"ACCOUNTS_ORIGIN": origin, "ACCOUNTS_DATA": str(tmp_path)}
+    with pytest.raises(config.AccountsStartError, match="Set ACCOUNTS_SIGN_UP to say"):
+        accounts_environment(given)
+    assert config.read(accounts_environment(given | {"ACCOUNTS_SIGN_UP": "open"})).sign_up.is_open
+    config.open_data(tmp_path)
+    assert config.read(accounts_environment(given)).sign_up.is_open
+
+
 def test_serve_refuses_a_restriction_that_is_only_in_the_env_file(tmp_path: Path) -> None:
-    given = VALID | {"NUN_APP": str(tmp_path)}
+    given = VALID | {"NUN_APP": str(tmp_path), "ACCOUNTS_DATA": str(tmp_path)}
+    config.open_data(tmp_path)
     (tmp_path / ".env").write_text("not a variable")
     assert config.read(accounts_environment(given)).sign_up.is_open
     (tmp_path / ".env").write_text("ACCOUNTS_SIGN_UP=closed", "utf-16")

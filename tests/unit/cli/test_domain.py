@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from nuntwist.accounts.config import AccountsStartError, sign_up_policy
 from nuntwist.cli.domain.command import TEMPLATES
+from nuntwist.client.env_file import read_variables
 from tests.support.memory_nodes.fake_node import Network, Run, is_refused, run
 
 __all__ = ["run"]
@@ -118,15 +120,9 @@ def test_missing_rules_a_bad_database_name_or_a_bad_output_path_are_refused(run:
     is_refused(run("domain", "a.example", "--output", "rules.toml/out"), "cannot be written")
 
 
-@pytest.mark.parametrize("value", ["closed", "a.example, b.example"])
-def test_the_server_gets_the_sign_up_setting_of_the_application(run: Run, value: str) -> None:
-    Path("app").mkdir()
-    Path("app/rules.toml").write_text(ACCOUNTS)
-    Path("app/.env").write_text("ACCOUNTS_SIGN_UP=closd\n")
-    is_refused(run("domain", "a.example", "app"), "'closd' is not a domain")
-    Path("app/.env").write_text("\nACCOUNTS_SIGN_UP:closed\n")
-    is_refused(run("domain", "a.example", "app"), "app/.env, line 2: expected NAME=value.")
-    Path("app/.env").write_text(f"ACCOUNTS_SIGN_UP={value}\n")
-    assert run("domain", "a.example", "app").status == 0
-    settings = files_of("app" / OUTPUT)["accounts.env"]
-    assert f"\nACCOUNTS_SIGN_UP={value.replace(' ', '')}\n" in settings
+def test_the_operator_must_say_who_may_sign_up(run: Run) -> None:
+    Path("rules.toml").write_text(ACCOUNTS)
+    assert "set ACCOUNTS_SIGN_UP" in run("domain", "a.example").out
+    settings = read_variables(OUTPUT / "accounts.env")
+    with pytest.raises(AccountsStartError, match="ACCOUNTS_SIGN_UP must be open, closed"):
+        sign_up_policy(settings)

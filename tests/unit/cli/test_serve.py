@@ -23,7 +23,11 @@ from nuntwist.errors import NodeError
 from nuntwist.programs.serve import accounts_supervisor as accounts
 
 ADDRESS = "0.0.0.0:8080"
-ACCOUNTS = {"ACCOUNTS_ORIGIN": "https://app.test", "ACCOUNTS_MAIL": "smtp://mail.test"}
+ACCOUNTS = {
+    "ACCOUNTS_ORIGIN": "https://app.test",
+    "ACCOUNTS_SIGN_UP": "open",
+    "ACCOUNTS_MAIL": "smtp://mail.test",
+}
 SETTINGS = {"NUN_USER": "admin", "NUN_PWD": "a-long-password", "NUN_DBS_DIR": "/data", **ACCOUNTS}
 
 
