@@ -194,7 +194,7 @@ export class Database {
   onpending = () => {};
   /** Whether writes are saved in the browser's storage (the outbox), so that they survive a reload.
    * It is false while an `update`, a `removeMatching` or a plugin's command is pending, because
-   * those wait only in memory. */
+   * those wait only in memory. The browser then asks before the page is left. */
   durable;
   /** Called when a write fails that a closed tab left in the browser's storage. Such a write has no
    * promise that could be rejected.
@@ -224,6 +224,9 @@ export class Database {
   #willShow = false;
   /** The last `input` event of the page. @type {Event | undefined} */
   #input;
+  /** Makes the browser ask before the page is left. Each client adds its own function, so that it
+   * cannot remove that of another. @param {Event} event */
+  #askBeforeLeaving = (event) => event.preventDefault();
 
   /** @param {Settings} settings */
   constructor(settings) {
@@ -726,6 +729,7 @@ export class Database {
     const before = this.pending;
     this.pending = count;
     this.durable = this.#canStore && !this.#session.pending.hasUnstorable;
+    this.#guardUnstorable();
     // React resets a controlled input as soon as its handler returns, which moves the caret. So
     // show a write at once while an `input` event is being dispatched.
     if (this.#input?.eventPhase) this.#watches.notify();
@@ -737,6 +741,17 @@ export class Database {
       this.#watches.notify();
       if (pending !== before) this.#events.emit("pending", pending);
     });
+  }
+
+  /** Listen to `beforeunload` only while leaving would lose a write, because a listener keeps a page
+   * out of the back/forward cache of some browsers. */
+  #guardUnstorable() {
+    const { pending, connection } = this.#session;
+    if (pending.hasUnstorable && !connection.ended) {
+      globalThis.addEventListener?.("beforeunload", this.#askBeforeLeaving);
+    } else {
+      globalThis.removeEventListener?.("beforeunload", this.#askBeforeLeaving);
+    }
   }
 
   /** Wait for `ready`, and for the outcome of the first attempt to connect, which may come later. */
@@ -794,6 +809,7 @@ export class Database {
       onTaken: () => this.#changeUser(true, "another page has taken over"),
       onEnd: (error, isRefused) => {
         clearTimeout(timer);
+        this.#guardUnstorable();
         // If the session ended only because the user changed, do not end the watches or reject
         // `ready`: they continue in the next session.
         const isFinal = isRefused || error.kind === "closed";

@@ -50,19 +50,29 @@ export class EphemeralKeys {
    * is removed when this page closes.
    * @param {Call} call */
   claim(call) {
+    const claimed = this.#predictClaims();
+    let isEphemeral = false;
+    for (const operation of operationsOf(call)) {
+      const { op, key, ephemeral } = operation;
+      if (ephemeral) claimed.add(key);
+      else if (endsLifetime(operation) && op !== "remove") claimed.delete(key);
+      isEphemeral ||= op !== "check" && claimed.has(key);
+      if (op === "remove") claimed.delete(key);
+    }
+    return isEphemeral;
+  }
+
+  /** Whether a key will be ephemeral once all pending writes have run. @param {string} key */
+  isClaimed(key) {
+    return this.#predictClaims().has(key);
+  }
+
+  #predictClaims() {
     if (!this.#claimed) {
       this.#claimed = new Set(this.owned.keys());
       for (const request of this.#requests.waiting.values()) this.claim(request);
     }
-    let isEphemeral = false;
-    for (const operation of operationsOf(call)) {
-      const { op, key, ephemeral } = operation;
-      if (ephemeral) this.#claimed.add(key);
-      else if (endsLifetime(operation) && op !== "remove") this.#claimed.delete(key);
-      isEphemeral ||= op !== "check" && this.#claimed.has(key);
-      if (op === "remove") this.#claimed.delete(key);
-    }
-    return isEphemeral;
+    return this.#claimed;
   }
 
   /** Discard the predicted set of ephemeral keys, so that the next `claim` computes it again. */
@@ -83,7 +93,9 @@ export class EphemeralKeys {
     for (const operation of operationsOf(request)) {
       const { key, ephemeral, keep_ttl, ttl_ms } = operation;
       const kind = writeKindOf(operation);
-      if (endsLifetime(operation)) this.owned.delete(key);
+      const hasEnded = endsLifetime(operation) && this.owned.delete(key);
+      // `claim` is not called for `update`, so it has not predicted this.
+      if (hasEnded && request.isUpdate) this.dropClaims();
       const own = this.owned.get(key);
       // The response has null for a client that may not read the key.
       const value = kind?.showsValue

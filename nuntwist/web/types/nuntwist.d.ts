@@ -156,7 +156,7 @@ export declare class Database {
     onpending: (pending: number) => void;
     /** Whether writes are saved in the browser's storage (the outbox), so that they survive a reload.
      * It is false while an `update`, a `removeMatching` or a plugin's command is pending, because
-     * those wait only in memory. */
+     * those wait only in memory. The browser then asks before the page is left. */
     durable: boolean;
     /** Called when a write fails that a closed tab left in the browser's storage. Such a write has no
      * promise that could be rejected.

@@ -1,4 +1,5 @@
 import type { Operation, Options } from "./nuntwist.js";
+import type { EphemeralKeys } from "./presence.js";
 import type { Requests } from "./requests.js";
 import type { SubscriptionState } from "./state.js";
 import type { AnyResult, NodeFields } from "./wire.js";
@@ -95,8 +96,9 @@ export type Queue = {
  * earlier updates of the key, and writes with compare-and-set on the key's version. */
 export declare class Updates {
     #private;
-    /** @param {SubscriptionState} state @param {Pending} pending @param {Requests} requests */
-    constructor(state: SubscriptionState, pending: Pending, requests: Requests);
+    /** @param {SubscriptionState} state @param {Pending} pending @param {Requests} requests
+     * @param {EphemeralKeys} presence */
+    constructor(state: SubscriptionState, pending: Pending, requests: Requests, presence: EphemeralKeys);
     /** Make the unfinished `update` calls of a key fail, so that they cannot undo a later write.
      * @param {string} key */
     cancel(key: string): void;

@@ -20,6 +20,8 @@ export declare class EphemeralKeys {
      * is removed when this page closes.
      * @param {Call} call */
     claim(call: Call): boolean;
+    /** Whether a key will be ephemeral once all pending writes have run. @param {string} key */
+    isClaimed(key: string): boolean;
     /** Discard the predicted set of ephemeral keys, so that the next `claim` computes it again. */
     dropClaims(): void;
     /** Record what a request has done to the ephemeral keys.
