@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 from secrets import token_hex
-from typing import Final
+from typing import ClassVar, Final
 
 from msgspec import structs
 from twisted.logger import Logger
@@ -61,6 +61,10 @@ class Outcomes:
     """Updates the stored record of a job when a run starts or ends. The node must be accepting
     writes."""
 
+    repeats_at_once: ClassVar[bool] = True
+    """Whether a job with ``every`` first runs at once, and not after one interval. Only the node of
+    the pytest fixtures turns this off."""
+
     def __init__(self, writer: Writer, calls: PluginCalls, info: NodeInfo) -> None:
         self._info = info
         self._process_id = token_hex(4)
@@ -80,6 +84,8 @@ class Outcomes:
             header = structs.replace(
                 header, due=job.cron.next_after(header.due), cron=job.cron.text
             )
+        elif job.every is not None and not self.repeats_at_once:
+            header = structs.replace(header, due=header.due + int(1000 * job.every))
         self._writer.write_unchecked(database, records.new_key(), header.encode(b"{}"))
 
     def started(

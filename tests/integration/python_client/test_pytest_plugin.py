@@ -85,6 +85,10 @@ def slow(db) -> None:
 @app.job(cron="0 0 29 2 *")
 def rare(db) -> None:
     db.increment("runs")
+
+@app.job(every=3600)
+def sync(db) -> None:
+    db.increment("syncs")
 """
 WITH_JOBS = """
 import pytest
@@ -96,6 +100,10 @@ def test_crash(nuntwist_app, mark):
     nuntwist_app.call("crash", {"mark": mark})
 
 def test_repeating(nuntwist_app):
+    nuntwist_app.run_jobs()
+    assert nuntwist_app.get("syncs") is None
+    nuntwist_app.run_job_now("sync")
+    assert nuntwist_app.get("syncs") == 1
     nuntwist_app.run_job_now("rare")
     nuntwist_app.run_job_now("rare")
     assert nuntwist_app.get("runs") == 2
