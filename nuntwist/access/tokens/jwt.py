@@ -42,7 +42,7 @@ import contextlib
 import json
 import re
 from base64 import b64decode
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
@@ -83,6 +83,11 @@ dropped first."""
 _PLAIN: Final = b"{"
 _ALGORITHMS: Final = {"oct": "HS256", "RSA": "RS256", "EC": "ES256"}
 _NAME: Final = re.compile(r"[^\s;|,]{1,256}")
+_URL: Final = re.compile(rb"""["']?https?://""", re.IGNORECASE)
+_PUBLIC_KEY_TEXT: Final = re.compile(
+    rb'BEGIN (RSA )?(PUBLIC KEY|CERTIFICATE)--|"kty"\s*:\s*"(RSA|EC|OKP)"'
+)
+"""Finds PEM or a JWK in other text, such as a value in quotes."""
 _PRIVATE: Final = frozenset("dpq")
 
 
@@ -130,8 +135,8 @@ def keys_from(text: bytes) -> Keys:
         found = json_object(text)
         listed = None if found is None else found.get("keys", [found])
     else:
+        _refuse_public_text(text)
         _refuse_size(text)
-        _refuse_public_key(text)
         listed = [{"kty": "oct", "k": jwt.utils.base64url_encode(text).decode()}]
     if not isinstance(listed, list) or not all(isinstance(jwk, dict) for jwk in listed):
         raise CommandError(b"signing keys are a JWK set in JSON, or a secret")
@@ -151,20 +156,28 @@ def _refuse_size(secret: bytes) -> None:
         )
 
 
-def _refuse_public_key(secret: bytes) -> None:
-    """Refuse a public key without the lines of PEM, as some providers show it. As a secret, it
-    would let anybody sign tokens."""
-    readers: list[Callable[[bytes], object]] = [
-        lambda text: load_der_public_key(b64decode(text)),
-        lambda text: load_der_x509_certificate(b64decode(text)),
-        load_ssh_public_key,
-    ]
-    for read in readers:
-        try:
-            read(secret)
-        except ValueError, UnsupportedAlgorithm:
-            continue
+def _refuse_public_text(secret: bytes) -> None:
+    """Refuse what providers publish about their keys. As a secret, it would let anybody sign
+    tokens."""
+    if _URL.match(secret):
+        raise CommandError(
+            b"this is a URL, and so no secret: give the JWK set that it serves, or name the"
+            b" provider in the rules"
+        )
+    forms = [secret]
+    with contextlib.suppress(ValueError):
+        # Surplus padding is ignored, so this accepts both alphabets, with and without padding.
+        forms.append(b64decode(secret.replace(b"-", b"+").replace(b"_", b"/") + b"=="))
+    if any(map(_is_public_key, forms)):
         raise CommandError(b"this is a public key, and so no secret: give it as PEM or as a JWK")
+
+
+def _is_public_key(data: bytes) -> bool:
+    for read in (load_der_public_key, load_der_x509_certificate, load_ssh_public_key):
+        with contextlib.suppress(ValueError, UnsupportedAlgorithm):
+            read(data)
+            return True
+    return _PUBLIC_KEY_TEXT.search(data) is not None
 
 
 def _key_of(jwk: Mapping[str, Any]) -> Key:

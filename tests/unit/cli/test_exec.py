@@ -8,6 +8,7 @@ import os
 import socket
 import ssl
 import sys
+from base64 import b64decode, b64encode, encodebytes, urlsafe_b64encode
 from http.client import BadStatusLine, IncompleteRead, RemoteDisconnected
 from pathlib import Path
 from typing import Any
@@ -561,6 +562,10 @@ def test_signing_keys_accepts_a_secret_pem_or_jwk_file(
     assert client.closed
 
 
+def public_der(key: Any) -> bytes:
+    return b64decode(b"".join(public(key).splitlines()[1:-1]))
+
+
 ODD_CURVE = public(EC_KEY).replace(
     b"MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcD", b"MFkwEwYHKoZIzj0CAQYI/oZIzj0DAQcD"
 )
@@ -580,6 +585,16 @@ ODD_CURVE = public(EC_KEY).replace(
         (b"".join(public(RSA_KEY).splitlines()[1:-1]), "this is a public key"),
         (b"".join(public(EC_KEY).splitlines()[1:-1]), "this is a public key"),
         (EC_KEY.public_key().public_bytes(OPEN_SSH, SSH_FORMAT), "this is a public key"),
+        (b64encode(public(RSA_KEY)), "this is a public key"),
+        (encodebytes(public(EC_KEY)), "this is a public key"),
+        (urlsafe_b64encode(public_der(RSA_KEY)).rstrip(b"="), "this is a public key"),
+        (b64encode(b"-----BEGIN CERTIFICATE-----\nMIIB"), "this is a public key"),
+        (b64encode(b'{"keys": [{"kty": "RSA", "e": "AQAB"}]}'), "this is a public key"),
+        (b'[{"kty": "EC", "crv": "P-256", "x": "AQAB"}]', "this is a public key"),
+        (json.dumps(public(EC_KEY).decode()).encode(), "this is a public key"),
+        (b"https://example.auth0.com/.well-known/jwks.json\n", "this is a URL"),
+        (b'"HTTP://keycloak.test/realms/shop/protocol/openid-connect/certs"', "this is a URL"),
+        (b"https://a.test/jwks", "this is a URL"),
         (b"-----BEGIN", "one to 16 signing keys"),
         # A parser that searched to the end of the file for each header would take an hour.
         (b"-----BEGIN PUBLIC KEY-----\n" * 30_000, "neither an RSA nor an EC key"),
