@@ -23,6 +23,7 @@ from urllib.parse import SplitResult, urlsplit
 from nuntwist.accounts.sign_up import SignUpPolicy
 from nuntwist.base.addresses import has_credentials, is_postgresql
 from nuntwist.base.flushing import sync_directory, write_then_rename
+from nuntwist.base.quotes import ONLY_QUOTES, QUOTED_PATH, is_only_quotes, is_quoted_path
 from nuntwist.base.service_links import is_service_link
 from nuntwist.errors import NodeError
 
@@ -138,6 +139,8 @@ def read(environ: Mapping[str, str]) -> Config:
             raise AccountsStartError(
                 f"{name} is not a setting; the settings are {', '.join(VARIABLES)}."
             )
+        if name in VARIABLES and is_only_quotes(value):
+            raise AccountsStartError(f"{name} is {value}: {ONLY_QUOTES}.")
     given = {name: value for name, value in environ.items() if value}
     origin, host = _origin(given)
     for name in ("ACCOUNTS_NODE", "ACCOUNTS_GITHUB_URL"):
@@ -208,13 +211,20 @@ def _store(given: Mapping[str, str]) -> Path | PostgresLocation:
                 "Unset ACCOUNTS_POSTGRES_POOL: the accounts are not in PostgreSQL."
             )
         meaning = "the directory for the accounts, or ACCOUNTS_POSTGRES_URL"
-        return Path(_required(given, "ACCOUNTS_DATA", meaning))
+        return data_path(_required(given, "ACCOUNTS_DATA", meaning))
     if has_own_directory(given):
         raise AccountsStartError(
             "ACCOUNTS_DATA and ACCOUNTS_POSTGRES_URL are both set: unset the one that you do not"
             " mean. To move accounts, use nun-db accounts backup and restore."
         )
     return location
+
+
+def data_path(value: str) -> Path:
+    """Return the directory that a value of ``ACCOUNTS_DATA`` names, or raise AccountsStartError."""
+    if is_quoted_path(value):
+        raise AccountsStartError(f"ACCOUNTS_DATA is {value!r}: {QUOTED_PATH}.")
+    return Path(value)
 
 
 def open_data(directory: Path) -> str:

@@ -22,5 +22,6 @@ In reading order:
 - ``sockets``: opens a blocking connection to a host that has several addresses.
 - ``tls``: creates the context for a TLS connection of the standard library.
 - ``postgresql``: reads the URL of PostgreSQL, and connects to it.
+- ``quotes``: recognises the quotes that Docker leaves in environment variables.
 - ``service_links``: recognises the environment variables that Kubernetes sets for services.
 """

@@ -26,6 +26,7 @@ _ADVICE: Final = (
     "a secret that is in use must keep its value, in which ${...} was replaced, and a new one can"
     " have ${:-$} for a literal $"
 )
+_IN_BACKTICKS: Final = re.compile(r"`.*`(\s+#.*)?")
 _NAME: Final = re.compile(r"[\w.-]+")
 
 
@@ -104,6 +105,12 @@ def _assignment(binding: Binding, known: Mapping[str, str]) -> tuple[str, str]:
     parts = list(parse_variables(binding.value))
     references = [part for part in parts if isinstance(part, Variable)]
     written_value = binding.original.string.partition("=")[2].lstrip()
+    # Node.js takes backticks for quotes, but python-dotenv would keep them in the value.
+    if _IN_BACKTICKS.fullmatch(written_value.rstrip()):
+        raise ValueError(
+            "backticks are not quotes here, so write double quotes instead, or around the"
+            " backticks if they belong to the value"
+        )
     # A shell would keep such a value as it is, but python-dotenv would expand it.
     if references and written_value.startswith("'"):
         raise ValueError(f"${{...}} in single quotes is ambiguous, so drop the quotes; {_ADVICE}")

@@ -8,8 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation, postgres_location
+from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation, data_path, postgres_location
 from nuntwist.cli.accounts.extra import require_extra, require_postgres_extra
+from nuntwist.cli.node_directory import node_directory
 from nuntwist.cli.output import CliError, printable
 
 if TYPE_CHECKING:
@@ -40,9 +41,13 @@ def find_writable() -> Path | PostgresLocation:
 
 
 def served_directory() -> Path:
-    """Return the directory in which ``nun-db serve`` keeps the accounts, or would keep them."""
-    node_data = os.path.expanduser(os.environ.get("NUN_DBS_DIR", ""))
-    return Path(os.environ.get("ACCOUNTS_DATA") or os.path.abspath(Path(node_data, "accounts")))
+    """Return the directory in which ``nun-db serve`` keeps the accounts, or would keep them.
+
+    :raise NodeError: if the variable that names it is invalid.
+    """
+    if value := os.environ.get("ACCOUNTS_DATA"):
+        return data_path(value)
+    return Path(os.path.abspath(Path(node_directory(), "accounts")))
 
 
 def _data_directory() -> Path:
@@ -96,7 +101,7 @@ def django_on(store: Path | PostgresLocation, backup_file: Path | None = None) -
 
     os.environ["DJANGO_SETTINGS_MODULE"] = "nuntwist.accounts.settings"
     if isinstance(store, Path):
-        os.environ["ACCOUNTS_DATA"] = str(store)
+        os.environ["ACCOUNTS_DATA"] = str(store.absolute())
     # These settings are required, but a subcommand serves no page and sends no mail.
     os.environ["ACCOUNTS_ORIGIN"] = "http://localhost"
     os.environ["ACCOUNTS_MAIL"] = "print"

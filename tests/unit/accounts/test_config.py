@@ -26,6 +26,8 @@ VALID = {"ACCOUNTS_ORIGIN": "https://a.test/", "ACCOUNTS_DATA": "data", "ACCOUNT
         ("ACCOUNTS_ORIGIN", "https://["),
         ("ACCOUNTS_MAIL", "smtp://user:hidden@host:port"),
         ("ACCOUNTS_NODE", "node:3013"),
+        ("ACCOUNTS_DATA", '"/data/accounts"'),
+        ("ACCOUNTS_GITHUB_SECRET", '""'),
         ("ACCOUNTS_SENDER", "Notes"),
         ("ACCOUNTS_SENDER", "Notes no@a.test"),
         ("ACCOUNTS_SENDER", "Notes <>"),

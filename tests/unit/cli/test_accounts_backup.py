@@ -122,3 +122,16 @@ def test_the_data_directory_of_a_node_is_used_only_if_it_has_accounts(run: Run) 
     Path("accounts").mkdir()
     assert run("accounts", "restore", str(BACKUP), **variables).status == 0
     assert Path("accounts/secret").read_text() == "s3cret"
+
+
+@pytest.mark.parametrize(
+    ("command", "variable"),
+    [
+        ("accounts restore accounts.zip", "ACCOUNTS_DATA"),
+        ("accounts restore accounts.zip", "NUN_DBS_DIR"),
+        ("restore-app --force .", "NUN_DBS_DIR"),
+    ],
+)
+def test_nothing_is_restored_into_a_path_in_quotes(run: Run, command: str, variable: str) -> None:
+    outcome = run(*command.split(), **{variable: '"/data"'})
+    is_refused(outcome, f"{variable} is '\"/data\"': the quotes are part of the value")

@@ -57,6 +57,8 @@ def test_a_missing_file_or_a_virtual_environment_adds_nothing(tmp_path: Path) ->
         (b"KEY=wrapped\nhunter2", "line 2: expected NAME=value"),
         (b"hunter2=1\nexport A = 'k9${hunter2}7w'", "line 2: .* single quotes"),
         (b"A='${B:-hunter2}'", "line 1: .* single quotes"),
+        (b"A=1\nB=`hunter2`\r\n", "line 2: backticks are not quotes"),
+        (b"export A = `hunter2 #1` # comment\n", "line 1: backticks are not quotes"),
         (b"A=k9${hunter2}7w", "line 1: .* not set"),
         (b'A="${hunter2}"\nhunter2=1', "line 1: .* not set"),
     ],
@@ -68,3 +70,8 @@ def test_a_mistake_is_reported_without_its_text(
     with pytest.raises(Invalid, match=message) as raised:
         env_file_variables(tmp_path)
     assert "hunter2" not in str(raised.value).replace(str(tmp_path), "")
+
+
+def test_backticks_that_do_not_enclose_a_value_are_a_part_of_it(tmp_path: Path) -> None:
+    (tmp_path / ".env").write_text('A=`k9\nB=`k`9\nC="`k9`"\nD=`\n')
+    assert env_file_variables(tmp_path) == {"A": "`k9", "B": "`k`9", "C": "`k9`", "D": "`"}
