@@ -63,8 +63,7 @@ class Picture[T = Any](Mapping[str, T]):
         must then drop from its own copy the keys that are not in this result.
     :ivar prefixes: the sub-prefixes that a shallow query has found, each with its number of keys.
     :ivar count: the result of a query with ``count``; otherwise the number of keys in this result.
-    :ivar truncated: whether a live query without ``limit`` matches more than the 1,000 keys that
-        this result has.
+    :ivar truncated: always False, because a live query that overflows raises ``TooLarge``.
     :ivar invalid: the keys that are left out because their values do not have the requested type,
         each with the reason.
     """
@@ -77,7 +76,6 @@ class Picture[T = Any](Mapping[str, T]):
         self.count = 0
         self.truncated = False
         self.invalid: dict[str, str] = {}
-        self._has_warned = False
         self._pattern = pattern
         self._decode = _Decoder(kind)
         self._values: dict[str, T] = {}
@@ -128,14 +126,6 @@ class Picture[T = Any](Mapping[str, T]):
         self.position = delta.position
         self.reset = delta.reset
         self.count = len(values) if delta.total is None else delta.total
-        self.truncated = delta.truncated
-        if self.truncated and not self._has_warned:
-            self._has_warned = True
-            _logger.warning(
-                "the live query of %s is truncated to its first 1,000 keys: pass `limit`, with"
-                " `reverse` for the last keys, or watch the pattern without options",
-                self._pattern,
-            )
         return self
 
 

@@ -94,9 +94,9 @@ export { NuntwistError, REMOVE };
  * @typedef {(state: S, changed: Set<string>, prefixes: Map<string, number>,
  *   metadata: Metadata) => void} WatchCallback */
 /** `pending` has the keys of a result that have pending writes. `fromCache` says that the node has
- * not confirmed the result yet. `truncated` says that a query without `limit` or `last` matches
- * more than the 1,000 keys of the result. A callback that declares this fourth parameter is also
- * called when only the metadata has changed.
+ * not confirmed the result yet. `truncated` is true only for an incomplete result that an earlier
+ * release has cached, because a live query that overflows ends. A callback that declares this fourth
+ * parameter is also called when only the metadata has changed.
  * @typedef {{pending: Set<string>, fromCache: boolean, truncated: boolean}} Metadata */
 /** @typedef {(error: NuntwistError) => void} OnError */
 /** The callback of `watchCall`. `value` is undefined when the last result must no longer be shown,
@@ -628,8 +628,8 @@ export class Database {
    * @param {string} pattern @param {Query & {count: true}} query
    * @param {WatchCallback<number>} callback @param {OnError} [onError]
    * @returns {() => void} */
-  /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
-   * keys.
+  /** Watch a query. `callback` gets the result as a Map in the query's sort order. Without `limit`
+   * or `last`, the watch ends with `too_large` when more than 1,000 keys match.
    * @template [T=any]
    * @overload
    * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback

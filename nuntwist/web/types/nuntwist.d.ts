@@ -385,8 +385,8 @@ export declare class Database {
      * @param {string} pattern @param {Query & {count: true}} query
      * @param {WatchCallback<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
-     * keys.
+    /** Watch a query. `callback` gets the result as a Map in the query's sort order. Without `limit`
+     * or `last`, the watch ends with `too_large` when more than 1,000 keys match.
      * @template [T=any]
      * @overload
      * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback
@@ -415,8 +415,8 @@ export declare class Database {
      * @param {string} pattern @param {Query & {count: true}} query
      * @param {WatchCallback<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
-     * keys.
+    /** Watch a query. `callback` gets the result as a Map in the query's sort order. Without `limit`
+     * or `last`, the watch ends with `too_large` when more than 1,000 keys match.
      * @template [T=any]
      * @overload
      * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback
@@ -445,8 +445,8 @@ export declare class Database {
      * @param {string} pattern @param {Query & {count: true}} query
      * @param {WatchCallback<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
-     * keys.
+    /** Watch a query. `callback` gets the result as a Map in the query's sort order. Without `limit`
+     * or `last`, the watch ends with `too_large` when more than 1,000 keys match.
      * @template [T=any]
      * @overload
      * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback
@@ -477,8 +477,8 @@ export declare class Database {
      * @param {string} pattern @param {Query & {count: true}} query
      * @param {WatchCallback<number>} callback @param {OnError} [onError]
      * @returns {() => void} */
-    /** Watch a query. `callback` gets the result as a Map in the query's sort order, with at most 1,000
-     * keys.
+    /** Watch a query. `callback` gets the result as a Map in the query's sort order. Without `limit`
+     * or `last`, the watch ends with `too_large` when more than 1,000 keys match.
      * @template [T=any]
      * @overload
      * @param {string} pattern @param {Query} query @param {WatchCallback<Map<string, T>>} callback

@@ -18,7 +18,10 @@ export interface Watched<Data> {
   pending: ReadonlySet<string>;
   /** Whether the result comes from the cache, and the node has not confirmed it yet. */
   fromCache: boolean;
-  /** Whether a query without `limit` or `last` matches more than the 1,000 keys in `data`. */
+  /**
+   * True only for an incomplete result that an earlier release has cached. A query without `limit`
+   * or `last` that matches more than 1,000 keys has the `error` `too_large`.
+   */
   truncated: boolean;
   /**
    * Why the watch was refused. A lost connection is not an error. The hook tries again for a new

@@ -79,7 +79,7 @@ export type StateEvents = {
     onCoverage: (pattern: string) => void;
     /**
      * The node has
-     * refused a subscription, or revoked it.
+     * refused a subscription or revoked it, or its live query has overflowed.
      */
     onRefusal: (subscription: Subscription, error: NuntwistError) => void;
     /**
@@ -130,7 +130,7 @@ export type StateEvents = {
  * @property {(pattern: string) => void} onCoverage `covers` or `fieldsOf` is about to change for
  *   keys of a pattern.
  * @property {(subscription: Subscription, error: NuntwistError) => void} onRefusal The node has
- *   refused a subscription, or revoked it.
+ *   refused a subscription or revoked it, or its live query has overflowed.
  * @property {() => void} onResponse A `watch` response has arrived.
  * @property {() => void} onCacheRead A subscription was looked up in the offline cache.
  * @property {() => boolean} hasWrites Whether writes wait that must precede the watches. */

@@ -21,8 +21,9 @@ export interface CollectionSettings {
  * refuses it, TanStack DB rolls it back, and `isPersisted.promise` fails with a `NuntwistError`.
  * If the node refuses the watch, the collection becomes empty and has the status `error`. It
  * tries again for a new user, and after `forbidden` also when the user gains the right.
- * `collection.utils.retry()` tries again at once. `collection.utils.isTruncated()` says
- * whether a query without `limit` or `last` matches more than the 1,000 keys of the collection.
+ * `collection.utils.retry()` tries again at once. A query without `limit` or `last` fails in the
+ * same way when more than 1,000 keys match, so `collection.utils.isTruncated()` is true only for an
+ * incomplete result that an earlier release has cached.
  *
  * @throws TypeError if the pattern does not end with `*`.
  * @throws NuntwistError of the kind `invalid` for an unknown setting or option of the query.

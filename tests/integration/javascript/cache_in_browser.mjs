@@ -338,6 +338,17 @@ test("a refused watch is deleted from the cache, and a refused login deletes the
   await untilStored("a/1", undefined);
 });
 
+test("a cached live query that has overflowed ends, and is deleted from the cache", async () => {
+  const query = { reverse: true };
+  await setAll(Object.fromEntries(Array.from({ length: 1000 }, (_, n) => [`full/${n}`, n])));
+  await visit([["full/*", query]]);
+  await writer.set("full/late", 0);
+  const seen = follow(open(), "full/*", query);
+  await until(() => seen.errors.length);
+  equal([seen.errors, seen.calls.map(([, fromCache]) => fromCache)], [["too_large"], [true]]);
+  await until(async () => !Object.keys(await stored()).length);
+});
+
 test("a revoked watch is deleted from the cache, and stored again when its right returns", async () => {
   const db = open({ database: "chat", token: undefined });
   await db.ready;

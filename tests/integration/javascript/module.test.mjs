@@ -934,19 +934,22 @@ test("query and removeMatching continue beyond one response", async () => {
   assert.equal((await db.removeMatching("long/*")).removed, 1100);
 });
 
-test("a window without a limit is marked while it overflows, with one warning", async (context) => {
-  const db = open(), other = open(), warn = context.mock.method(console, "warn", () => {});
+test("a live query that overflows ends, unless it has a limit", async () => {
+  const db = open(), other = open(), sizes = [], errors = [];
+  const watch = (query) => db.watch("full/*", query, (keys) => sizes.push(keys.size), (error) => errors.push(error));
   await fillKeys(db, "full/", 1000, 1);
-  let truncated;
-  db.watch("full/*", { order_by: "." }, (_keys, _changed, _prefixes, metadata) => ({ truncated } = metadata));
-  follow(db, "full/*", { order_by: ".", limit: 1000 });
-  for (const value of [2, 3]) {
-    await until(() => truncated === false);
-    await other.set("full/late", value);
-    await until(() => truncated);
-    await other.remove("full/late");
+  watch({ reverse: true });
+  const limited = [];
+  for (const query of [{ reverse: true, limit: 1000 }, { last: 1000 }]) {
+    db.watch("full/*", query, (keys) => keys.has("full/late") && limited.push(keys.size));
   }
-  assert.equal(warn.mock.callCount(), 1);
+  await until(() => sizes.length);
+  await other.set("full/late", 2);
+  await until(() => errors.length && limited.length === 2);
+  watch({ order_by: "." });
+  await until(() => errors.length === 2);
+  assert.deepEqual([sizes, limited], [[1000], [1000, 1000]]);
+  for (const { kind, message } of errors) assert.match(`${kind} ${message}`, /^too_large .* pass "limit"/);
   await db.removeMatching("full/*");
 });
 

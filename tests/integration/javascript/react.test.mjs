@@ -301,6 +301,22 @@ test("keepPreviousData keeps a result while the next one loads, but not for anot
   assert.deepEqual(withoutRetry(view.results[0]), LOADING);
 });
 
+test("a query that overflows is an error, until a retry finds fewer keys", async (t) => {
+  t.mock.method(console, "warn", () => {});
+  const db = open(t);
+  await db.transaction(Array.from({ length: 1000 }, (_, at) => ({ key: `full/${at}`, value: at })));
+  const view = mount(useWatch, db, "full/*", { reverse: true });
+  t.after(view.unmount);
+  await view.loaded();
+  await db.set("full/late", 1000);
+  await until(() => view.last.error);
+  assert.deepEqual([view.last.error.kind, view.last.data], ["too_large", undefined]);
+  await db.remove("full/late");
+  view.last.retry();
+  await until(() => view.last.data?.size === 1000);
+  await db.removeMatching("full/*");
+});
+
 test("options that change in every render are an error that names them", async (t) => {
   const db = open(t);
   let time = 0;

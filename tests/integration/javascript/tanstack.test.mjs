@@ -293,12 +293,15 @@ test("an update that must first read its row counts as pending", async (t) => {
   assert.equal(db.pending, 0);
 });
 
-test("a collection says when its query is truncated", async (t) => {
+test("a collection fails when its query overflows", async (t) => {
   t.mock.method(console, "warn", () => {});
   const db = open(t);
   await db.transaction(Array.from({ length: 1000 }, (_, at) => ({ key: `full/${at}`, value: { at } })));
   const cards = await load(db, "full/*", { order_by: "at" });
   assert.equal(cards.utils.isTruncated(), false);
   await db.set("full/late", { at: 1000 });
-  await until(cards.utils.isTruncated);
+  await until(() => cards.status === "error");
+  assert.equal(cards.size, 0);
+  const limited = await load(db, "full/*", { order_by: "at", reverse: true, limit: 1000 });
+  assert.deepEqual([limited.size, limited.has("late")], [1000, true]);
 });

@@ -55,6 +55,25 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield "http://{}:{}".format(*node.address("HTTP"))
 
 
+@adapters
+@pytest_twisted.ensureDeferred
+async def test_a_live_query_that_overflows_raises_too_large(adapter: Any, url: str) -> None:
+    name = adapter.__name__.replace(".", "-")
+
+    async def scenario() -> None:
+        await done(adapter.Admin(url, USER, PASSWORD).create_database(name, "t"))
+        db = await done(adapter.connect(url, name, token="t"))
+        await done(db.set_many({f"m/{number}": number for number in range(1_000)}))
+        watch = db.watch("m/*", reverse=True)
+        assert len(await done(watch.next())) == 1_000
+        await done(db.set("m/late", 0))
+        with pytest.raises(client.TooLarge):
+            await done(watch.next())
+        await done(db.close())
+
+    await run(adapter, scenario)
+
+
 @pytest.mark.smoke
 @adapters
 @pytest_twisted.ensureDeferred

@@ -190,27 +190,27 @@ def test_a_slow_listener_loses_the_oldest_messages(
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_a_window_without_a_limit_says_when_it_overflows(
-    db: MemoryDatabase, other: MemoryDatabase, reverse: bool, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("when", ["at the start", "later", "while offline"])
+def test_a_live_query_that_overflows_ends_unless_it_has_a_limit(
+    db: MemoryDatabase, other: MemoryDatabase, reverse: bool, when: str
 ) -> None:
-    sign = -1 if reverse else 1
-    db.set_many({f"m/{number}": sign * number for number in range(1_000)})
-    watch = db.watch("m/*", order_by=".", reverse=reverse)
-    assert not watch.next().truncated
-    for _ in range(2):
-        db.set("m/late", sign * 2_000)
-        assert watch.next().truncated
-        db.set("m/later", sign * 3_000)
-        db.remove("m/late")
-        db.set("m/5", sign * 7)
-        result = watch.next()
-        assert (result.truncated, len(result), result["m/5"]) == (True, 1_000, sign * 7)
-        db.remove("m/later")
-        assert not watch.next().truncated
-    assert caplog.text.count("is truncated") == 1
-    db.set("m/late", 0)
-    assert other.watch("m/*", order_by=".", reverse=reverse).next().truncated
-    assert not other.watch("m/*", order_by=".", limit=1_000).next().truncated
+    other.set_many({f"m/{number}": number for number in range(1_000)})
+    if when == "at the start":
+        other.set("m/late", 500.5)
+    watches = [db.watch("m/*", order_by=".", reverse=reverse) for _ in range(2)]
+    limited = db.watch("m/*", order_by=".", reverse=reverse, limit=1_000)
+    if when != "at the start":
+        assert [len(watch.next()) for watch in (*watches, limited)] == [1_000] * 3
+        if when == "while offline":
+            db.driver.cut()
+        other.set("m/late", 500.5)
+        db.driver.is_cut = False
+    for watch in watches:
+        with pytest.raises(client.TooLarge, match=r"m/\* has over 1,000 keys: pass `limit`"):
+            watch.next()
+    result = limited.next()
+    assert (len(result), result["m/late"], result.truncated) == (1_000, 500.5, False)
+    assert any(b'"unwatch"' in message for message in db.driver.sent)
 
 
 @pytest.mark.parametrize(
