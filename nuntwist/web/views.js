@@ -169,7 +169,7 @@ export class QueryView {
     // If the result has reached its limit, the client does not know which keys follow the last one.
     // So a new key that sorts after it is left out, and a listed key that moves past it stays at
     // the end until the node sends the new result.
-    const last = written.size > 0 && window.keys[(this.#query.limit ?? MAX_IN_WINDOW) - 1];
+    const last = written.size > 0 && window.keys[this.#state.limitOf(this.#name) - 1];
     const end = last && this.#placeStored(window, last);
     /** @type {[string, string][]} */
     const placed = [];

@@ -16,7 +16,7 @@ export interface Watched<Data> {
   prefixes: Map<string, number> | undefined;
   /** The keys of the result that have pending writes of this page. */
   pending: ReadonlySet<string>;
-  /** Whether the result comes from the cache, and the node has not confirmed it yet. */
+  /** Whether the result comes from the cache or the previous `limit`, and is not confirmed yet. */
   fromCache: boolean;
   /**
    * True only for an incomplete result that an earlier release has cached. A query without `limit`

@@ -16,6 +16,10 @@ export type Subscription = {
      * The parameters of a live query, or a function's name and arguments.
      */
     query?: any;
+    /**
+     * Live queries of keys that differ only in `limit` have the same one.
+     */
+    family?: string;
     isQueryFunction?: boolean;
     /**
      * False for a listener of messages, which needs no stored values.
@@ -35,7 +39,8 @@ export type Subscription = {
     fields?: NodeFields[];
     isReadingCache?: boolean;
     /**
-     * The log position of its data from the cache, until the node responds.
+     * The log position of its data from the cache or from `handOver`, until
+     * the node responds.
      */
     cachedAt?: string;
     /**
@@ -60,6 +65,7 @@ export type Window = {
     count?: number;
     truncated?: boolean;
     result?: CallResult;
+    inheritedLimit?: number;
 };
 export type StateEvents = {
     /**
@@ -87,7 +93,8 @@ export type StateEvents = {
      */
     onResponse: () => void;
     /**
-     * A subscription was looked up in the offline cache.
+     * A subscription was looked up in the offline cache, or has
+     * inherited a result.
      */
     onCacheRead: () => void;
     /**
@@ -104,13 +111,15 @@ export type StateEvents = {
  * @property {string} name Equal subscriptions have the same name. That of a pattern is the pattern.
  * @property {string} pattern It is empty for a query function.
  * @property {any} [query] The parameters of a live query, or a function's name and arguments.
+ * @property {string} [family] Live queries of keys that differ only in `limit` have the same one.
  * @property {boolean} [isQueryFunction]
  * @property {boolean} hasState False for a listener of messages, which needs no stored values.
  * @property {boolean} [isLoaded] Whether it has its initial data, from the node or the cache.
  * @property {string} [id] The id of its window, once it is loaded.
  * @property {NodeFields[]} [fields] From the node's response to `watch`.
  * @property {boolean} [isReadingCache]
- * @property {string} [cachedAt] The log position of its data from the cache, until the node responds.
+ * @property {string} [cachedAt] The log position of its data from the cache or from `handOver`, until
+ *   the node responds.
  * @property {CallResult} [expected] A function's probable first result, which the node need not
  *   send again.
  * @property {Subscription[]} [request] The subscriptions of its last `watch` request.
@@ -118,9 +127,10 @@ export type StateEvents = {
  *   applied. */
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
- * function has a `result`, and no keys.
+ * function has a `result`, and no keys. A window from `handOver` has an `inheritedLimit`, which
+ * replaces the limit of its query.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
- *   count?: number, truncated?: boolean, result?: CallResult}} Window */
+ *   count?: number, truncated?: boolean, result?: CallResult, inheritedLimit?: number}} Window */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
  * @property {(key: string, subscriptions: Subscription[]) => void} onKey The entry of a key is
@@ -132,7 +142,8 @@ export type StateEvents = {
  * @property {(subscription: Subscription, error: NuntwistError) => void} onRefusal The node has
  *   refused a subscription or revoked it, or its live query has overflowed.
  * @property {() => void} onResponse A `watch` response has arrived.
- * @property {() => void} onCacheRead A subscription was looked up in the offline cache.
+ * @property {() => void} onCacheRead A subscription was looked up in the offline cache, or has
+ *   inherited a result.
  * @property {() => boolean} hasWrites Whether writes wait that must precede the watches. */
 /** The most keys that the result of a live query can have. */
 export declare const MAX_IN_WINDOW = 1000;
@@ -181,12 +192,19 @@ export declare class SubscriptionState {
     /** Return the current result of a live query.
      * @param {string} name the name of its subscription */
     windowOf(name: string): Window | undefined;
+    /** The number of keys at which the window of a live query is full, so that unknown keys may follow.
+     * @param {string} name the name of its subscription @returns {number} */
+    limitOf(name: string): number;
     /** Subscribe, unless already subscribed.
      * @param {Subscription} subscription It must be a new object, so that a late response to an
      *   earlier subscription cannot mark this one as loaded. */
     watch(subscription: Subscription): Promise<void>;
     /** @param {string} name */
     unwatch(name: string): void;
+    /** Give the result of a live query that is about to end to those that replace it with another
+     * limit. Offline they cannot load, and pending writes need a result in which they can be shown.
+     * @param {string} name */
+    handOver(name: string): void;
     /** Refuse the subscriptions whose right the user has lost.
      * @param {Ended} message */
     revoke({ patterns, error }: Ended): void;
