@@ -35,7 +35,8 @@ from msgspec import Struct, structs
 from nuntwist.sessions.flow_control import FlowControl
 
 BEHIND: Final = 64 << 10
-"""The bytes of unsent output above which a session counts as a slow reader."""
+"""The bytes of unsent output above which the watches of a session skip states. If that much is
+ready to send, the session counts as a slow reader."""
 _NO_PING: Final = (1 << 30) - 1
 """The distance to the next ping without flow control. Python computes faster below 2**30."""
 
@@ -145,6 +146,7 @@ class Output:
     :ivar streaming: whether a long response is being sent, so that nothing else may be written.
     :ivar discarded: whether the session has disconnected or exceeded a limit of output.
     :ivar unsent: the bytes that are ready, held or parked, or were given to a paused transport.
+    :ivar ready_bytes: those of them that are ready.
     :ivar flow: the flow control of a visitor or a browser that watches; otherwise None.
     :ivar until_ping: the bytes that may be written before :meth:`ping` must be called.
     :ivar congested: a copy of ``flow.is_congested``, for the fast paths.
@@ -163,6 +165,7 @@ class Output:
     streaming: bool = False
     discarded: bool = False
     unsent: int = 0
+    ready_bytes: int = 0
     flow: FlowControl | None = None
     until_ping: int = _NO_PING
     congested: bool = False
@@ -318,6 +321,7 @@ class Output:
             else:
                 output.items = [batch]
                 output.ready = 1
+                output.ready_bytes = len(data)
                 output.unsent += len(data)
                 output.direct = False
                 yield session, "ready", data
@@ -336,6 +340,7 @@ class Output:
             return "due"
         else:
             self.ready += 1
+            self.ready_bytes += len(batch.data)
         self.unsent += len(batch.data)
         self.direct = False
         return "held" if self.held else "ready"
@@ -345,6 +350,10 @@ class Output:
     def held_batches(self) -> list[Item]:
         """Return the batches that are waiting for their log entries to commit, oldest first."""
         return self.items[self.ready : self.ready + self.held]
+
+    def holds_until(self, index: int) -> bool:
+        """Whether a held batch waits for a log index up to ``index``."""
+        return self.held > 0 and self.items[self.ready].index <= index
 
     def advance_messages(self) -> bool:
         """Move the published messages of the last held batch ahead of the batches that wait for
@@ -383,6 +392,7 @@ class Output:
         """
         before = self.ready
         while self.held and self.items[self.ready].index <= visible:
+            self.ready_bytes += len(self.items[self.ready].data)
             self.held -= 1
             self.ready += 1
         return not before and self.ready > 0
@@ -412,6 +422,7 @@ class Output:
         """Queue bytes whose log entries are visible, ahead of the held batches."""
         self.items.insert(self.ready, Item("batch", data))
         self.ready += 1
+        self.ready_bytes += len(data)
         self.unsent += len(data)
         self.direct = False
 
@@ -424,6 +435,7 @@ class Output:
             data = _joined(self.items[: self.ready])
             del self.items[: self.ready]
         self.ready = 0
+        self.ready_bytes = 0
         if not self.paused:
             self.unsent -= len(data)
             self.direct = not self.held
@@ -439,14 +451,15 @@ class Output:
 
     @property
     def is_full(self) -> bool:
-        """Whether the client reads so slowly that output piles up in this node."""
-        return self.paused or self.unsent > BEHIND
+        """Whether output piles up that could be sent. Held and parked output does not count,
+        because it waits for the log, and not for the client."""
+        return self.paused or self.ready_bytes > BEHIND
 
     @property
-    def is_slow(self) -> bool:
-        """Whether the client reads too slowly for its watches, so that they must skip states."""
-        # Direct output does not wait for the client, which saves a call for each watcher.
-        return self.congested or (not self.direct and self.is_full)
+    def must_skip_states(self) -> bool:
+        """Whether so much output is on its way, for any reason, that the watches skip states."""
+        # Direct output waits for nothing, which saves two tests for each watcher.
+        return self.congested or (not self.direct and (self.paused or self.unsent > BEHIND))
 
     def set_paused(self, paused: bool) -> None:
         """Record that the buffer of the transport has become full, or empty again."""
@@ -470,6 +483,7 @@ class Output:
         """Drop all queued output. ``Delivery`` also drops any output that is added later."""
         self.items.clear()
         self.ready = 0
+        self.ready_bytes = 0
         self.held = 0
         self.parked = 0
         self.discarded = True

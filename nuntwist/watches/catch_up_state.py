@@ -33,6 +33,8 @@ class CatchUpState:
     :ivar is_slow: whether the client has read too slowly since the session fell behind.
     :ivar may_wait: whether the catch-up may still wait for pongs.
     :ivar awaited: the bytes of output when it began to wait for pongs; None if it has not.
+    :ivar awaited_index: the log index of the held output for which the next step waits; None if it
+        has found none.
     :ivar own_bytes: the size of the session's own changes that were sent ahead of the others.
     :ivar has_sent: whether a chunk was sent without a log position. The client applies it only when
         a position follows.
@@ -55,6 +57,7 @@ class CatchUpState:
     is_slow: bool = False
     may_wait: bool = True
     awaited: int | None = None
+    awaited_index: int | None = None
     own_bytes: int = 0
     has_sent: bool = False
     has_just_stepped: bool = False

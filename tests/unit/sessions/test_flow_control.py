@@ -669,6 +669,6 @@ def test_pongs_that_arrive_together_after_a_stall_do_not_raise_the_stride() -> N
 def test_queued_output_makes_a_reader_slow_even_if_its_socket_has_room() -> None:
     output = Output()
     output.add_ready(bytes(BEHIND))
-    assert not output.is_slow
+    assert not output.must_skip_states
     output.add_ready(b"x")
-    assert output.is_slow
+    assert output.must_skip_states
