@@ -30,10 +30,10 @@ RATE = 500
 @contextmanager
 def nats() -> Iterator[str]:
     """Run three NATS servers, and yield their URL."""
-    from tests.support.servers.nats import cluster, url_of
+    from tests.support.servers.nats import cluster, unchecked_url_of
 
     with tempfile.TemporaryDirectory() as directory, cluster(Path(directory)) as servers:
-        yield url_of(*(server.port for server in servers))
+        yield unchecked_url_of(*(server.port for server in servers))
 
 
 @contextmanager

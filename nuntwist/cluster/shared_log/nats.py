@@ -64,6 +64,7 @@ LEADER_LEASE: Final = 3.0
 seconds to elect another."""
 
 # These are error codes of the JetStream API.
+_NO_SUITABLE_SERVERS: Final = 10005
 _NO_STREAM: Final = 10059
 _WRONG_LAST_SEQUENCE: Final = 10071
 _NOT_CLUSTERED: Final = 10074
@@ -86,6 +87,11 @@ _URL_FORM: Final = (
     "NUN_OPLOG must look like nats://user:password@host:4222,host:4222?option=value, with special "
     "characters percent-encoded. The options are creds and monitor; with tls:// also ca, cert, key."
 )
+_NEEDS_MONITORS: Final = (
+    "A new replica set needs ?monitor=http://HOST:8222,... in NUN_OPLOG, with ports that all"
+    " respond: without 'sync_interval: always', NATS can lose acknowledged writes. If a service"
+    " hides those ports, ask its provider about that setting, and write ?monitor=none."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,12 +99,13 @@ class Address:
     """A parsed NATS URL.
 
     :ivar servers: the URL of each server, without credentials.
-    :ivar monitors: the URLs of the servers' monitoring ports.
+    :ivar monitors: the URLs of the servers' monitoring ports; None if the operator has waived the
+        check of their settings.
     :ivar login: arguments of ``Client.connect`` for TLS and credentials.
     """
 
     servers: list[str]
-    monitors: list[str]
+    monitors: list[str] | None
     login: Json = field(repr=False)
 
 
@@ -112,7 +119,8 @@ def parse_url(url: str) -> Address:
     user, _, hosts = place.removesuffix("/").rpartition("@")
     options = dict(parse_qsl(query, keep_blank_values=True))
     known = {"creds", "monitor", *(("ca", "cert", "key") if scheme == "tls" else ())}
-    monitors = options["monitor"].split(",") if "monitor" in options else []
+    is_waived = options.get("monitor") == "none"
+    monitors = options["monitor"].split(",") if "monitor" in options and not is_waived else []
     try:
         if options.keys() - known or "/" in user or re.search(r"[/#\s]", hosts):
             raise ValueError
@@ -146,7 +154,8 @@ def parse_url(url: str) -> Address:
         raise StartError(
             f"A file that NUN_OPLOG names (ca, cert, key, creds) cannot be used: {error.strerror}."
         ) from None
-    return Address([s.geturl() + ("" if s.port else ":4222") for s in servers], monitors, login)
+    urls = [server.geturl() + ("" if server.port else ":4222") for server in servers]
+    return Address(urls, None if is_waived else monitors, login)
 
 
 class _Refused(EngineUnavailable):
@@ -526,8 +535,12 @@ class _Stream:
             for tell in self._followers:
                 tell(number, data)
 
-    async def prepare(self, client: Client) -> Json:
-        """Create the stream unless it exists, and return what its leader says about it."""
+    async def prepare(self, client: Client, is_checked: bool) -> Json | None:
+        """Create the stream unless it exists, and return what its leader says about it.
+
+        :param is_checked: whether ``sync_interval`` was checked, or the operator has waived that.
+        :return: None if the stream is missing, and a cluster needs that check first.
+        """
         try:
             return await self._info(client)
         except _Refused as refusal:
@@ -540,9 +553,14 @@ class _Stream:
             "republish": {"src": self._subject, "dest": self._news},
             "deny_delete": True,
         }
+        # Only the response to this request tells a cluster from a single server. So without the
+        # check, it asks for servers that no cluster has.
+        placement = {} if is_checked else {"placement": {"tags": ["nuntwist-no-such-server"]}}
         try:
-            await self._api(client, "CREATE", {**config, "num_replicas": 3})
+            await self._api(client, "CREATE", {**config, **placement, "num_replicas": 3})
         except _Refused as refusal:
+            if refusal.code == _NO_SUITABLE_SERVERS and not is_checked:
+                return None
             if refusal.code != _NOT_CLUSTERED:
                 raise
             await self._api(client, "CREATE", {**config, "num_replicas": 1})
@@ -591,8 +609,11 @@ def _check_syncing(monitors: list[str]) -> Iterator[str]:
                 raise StartError(f"The NATS server at {monitor} does not sync each write. {advice}")
 
 
-async def _start(connection: _Connection, streams: list[_Stream]) -> bool:
-    """Connect, and create and check the streams. Return whether the servers form a cluster."""
+async def _start(connection: _Connection, streams: list[_Stream], is_checked: bool) -> bool:
+    """Connect, and create and check the streams. Return whether the servers form a cluster.
+
+    :param is_checked: see :meth:`_Stream.prepare`.
+    """
     try:
         await connection.connect()
     except EngineUnavailable as error:
@@ -602,15 +623,18 @@ async def _start(connection: _Connection, streams: list[_Stream]) -> bool:
     for stream in streams:
         while True:
             try:
-                info = await connection.attempt(stream.prepare)
+                info = await connection.attempt(partial(stream.prepare, is_checked=is_checked))
                 break
             except EngineUnavailable as error:
                 if clock() > deadline or "permissions violation" in str(error).lower():
                     raise StartError(f"The stream {stream.name} cannot be used: {error}.") from None
             await asyncio.sleep(RETRY_PAUSE)
+        if info is None:
+            raise StartError(_NEEDS_MONITORS)
         if wrong := "; ".join(stream.wrong_settings(info)):
             raise StartError(f"The stream {stream.name} has unsafe settings: {wrong}.")
-    return _clustered(info)
+        is_clustered = _clustered(info)
+    return is_clustered
 
 
 @implementer(ISharedLogKind)
@@ -626,13 +650,13 @@ class JetStreamKind:
             raise StartError(
                 "On NATS, the name of a replica set has only letters, digits, _ and -."
             )
-        warnings = list(_check_syncing(address.monitors))
+        warnings = [] if address.monitors is None else list(_check_syncing(address.monitors))
         connection = _Connection(
             address, f"nuntwist.{set_name}", cast(IReactorFromThreads, reactor)
         )
         streams = [_Stream(connection, set_name, log) for log in ("entries", "checkpoints")]
         try:
-            clustered = connection.block(partial(_start, connection, streams))
+            clustered = connection.block(partial(_start, connection, streams, not warnings))
         except BaseException:
             connection.close()
             raise

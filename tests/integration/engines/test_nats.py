@@ -32,6 +32,7 @@ from tests.support.servers.nats import (
     cluster,
     leader_of,
     single,
+    unchecked_url_of,
     url_of,
     wait_until_healthy,
 )
@@ -80,7 +81,7 @@ class TestOnThreeServers(SharedLogConformance):
     def open(self, set_name: str) -> Engine:
         # Rotate the ports, so that each connection tries a different server first.
         self.ports = [*self.ports[1:], self.ports[0]]
-        return open_engine(url_of(*self.ports), set_name, reactor)
+        return open_engine(unchecked_url_of(*self.ports), set_name, reactor)
 
 
 class TestOnOneServer(SharedLogConformance):
@@ -100,12 +101,25 @@ def test_only_a_cluster_with_verified_settings_causes_no_warning(
     url, monitors = url_of(three[0].port), ",".join(server.monitor for server in three)
     for given, wanted in (
         (f"{url}?monitor={monitors}", None),
+        (f"{url}?monitor=none", None),
         (url, "are not checked"),
         (f"{url}?monitor=http://127.0.0.1:1", "does not report its settings"),
         (f"{url_of(one.port)}?monitor={one.monitor}", "single NATS server"),
     ):
         with opened(given) as engine:
             assert [wanted in text for text in engine.warnings] == ([True] if wanted else [])
+
+
+def test_only_a_new_replica_set_on_a_cluster_needs_monitors_that_respond(
+    one: NatsServer, three: list[NatsServer], free_port: int
+) -> None:
+    url = url_of(three[0].port)
+    unchecked = [url, f"{url}?monitor={three[0].monitor},http://127.0.0.1:{free_port}"]
+    for given in unchecked:
+        assert refusal(given, "new").startswith("A new replica set needs ?monitor=")
+    for given in (f"{url}?monitor=none", *unchecked, url_of(one.port)):
+        with opened(given, "new"):
+            pass
 
 
 @pytest.mark.parametrize(
@@ -181,6 +195,7 @@ def test_an_old_server_is_refused(one: NatsServer, monkeypatch: pytest.MonkeyPat
         (f"nats://{SECRET}@one,nats://{SECRET}@two", "must look like"),
         ("nats://host?ca=ca.pem", "must look like"),
         ("nats://host?monitor=file:///etc", "must look like"),
+        ("nats://host?monitor=none,http://host", "must look like"),
         (f"tls://host?ca=/{SECRET}", "No such file"),
         (f"nats://host?creds=/{SECRET}", "No such file"),
     ],
@@ -274,7 +289,7 @@ async def test_reads_fall_back_to_the_leader_when_no_replica_responds(
     three: list[NatsServer],
 ) -> None:
     stream = "nuntwist_silent_entries"
-    with opened(url_of(three[0].port), "silent") as engine:
+    with opened(unchecked_url_of(three[0].port), "silent") as engine:
         await fill(engine.entries, b"a", b"", b"c")
         config = three[0].ask(f"$JS.API.STREAM.INFO.{stream}", {})["config"]
         three[0].ask(f"$JS.API.STREAM.UPDATE.{stream}", {**config, "allow_direct": False})
@@ -283,7 +298,7 @@ async def test_reads_fall_back_to_the_leader_when_no_replica_responds(
 
 @ensureDeferred
 async def test_a_read_fails_when_the_leader_has_lost_its_majority(three: list[NatsServer]) -> None:
-    with opened(url_of(three[0].port), "lonely"):
+    with opened(unchecked_url_of(three[0].port), "lonely"):
         leader = leader_of(three, "lonely")
     others = [server for server in three if server is not leader]
     with opened(url_of(leader.port), "lonely") as engine:
@@ -304,7 +319,7 @@ async def test_a_read_fails_when_the_leader_has_lost_its_majority(three: list[Na
 async def test_the_engine_switches_from_a_hanging_server_and_keeps_following_the_log(
     three: list[NatsServer],
 ) -> None:
-    with opened(url_of(three[0].port), "hang"):
+    with opened(unchecked_url_of(three[0].port), "hang"):
         leader = leader_of(three, "hang")
     hanging, other = (server for server in three if server is not leader)
     with opened(url_of(hanging.port, other.port), "hang") as engine:

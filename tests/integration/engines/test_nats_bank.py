@@ -15,7 +15,13 @@ import pytest
 
 from tests.support.cases import CAMPAIGN
 from tests.support.processes.bank import DATABASE, SET_NAME, TOKEN, Bank
-from tests.support.servers.nats import NatsServer, cluster, leader_of, url_of, wait_until_healthy
+from tests.support.servers.nats import (
+    NatsServer,
+    cluster,
+    leader_of,
+    unchecked_url_of,
+    wait_until_healthy,
+)
 
 
 @pytest.fixture
@@ -25,7 +31,7 @@ def servers(tmp_path: Path) -> Iterator[list[NatsServer]]:
 
 
 def bank_on(servers: list[NatsServer], directory: Path, setup: str = "") -> Bank:
-    return Bank(directory, [server.port for server in servers], url_of, setup)
+    return Bank(directory, [server.port for server in servers], unchecked_url_of, setup)
 
 
 @pytest.mark.parametrize("seed", range(5 if CAMPAIGN else 1))

@@ -86,6 +86,11 @@ def url_of(*ports: int) -> str:
     return "nats://" + ",".join(f"127.0.0.1:{port}" for port in ports)
 
 
+def unchecked_url_of(*ports: int) -> str:
+    """Like :func:`url_of`, but let a new replica set start on a cluster without its monitors."""
+    return f"{url_of(*ports)}?monitor=none"
+
+
 @contextmanager
 def running(*servers: NatsServer) -> Iterator[None]:
     """Start configured servers, wait until JetStream works, and kill them when the block ends."""
