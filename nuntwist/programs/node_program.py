@@ -140,3 +140,13 @@ class PortAdvice(ServicePart):
         # The first endpoint comes from the command's options, and NUN_HTTP_ADDR only adds more.
         if error.endpoint == self._service.config.http_endpoints[0]:
             raise AddressInUse(error.endpoint, error.reason, self._port_option) from error
+
+
+@dataclass
+class DevelopmentRules(ServicePart):
+    """Lets ``nun-db dev`` store rules that would cost real users their keys."""
+
+    _service: DatabaseService
+
+    def extend(self) -> None:
+        self._service.node.rules.is_development = True

@@ -50,6 +50,11 @@ class _Record:
     replaced: str | None = None
     tolerated: str | None = None
 
+    @property
+    def is_of_restore(self) -> bool:
+        """Whether :func:`forget_lost_rules` has written this, so the rules are a backup's."""
+        return self.deployed is None and not self.is_unfinished
+
 
 class Deployment:
     """The deployment of a rules file during one start of a node.
@@ -71,7 +76,9 @@ class Deployment:
             raise StartError(f"{rules_file} cannot be read: {error.strerror}.") from None
         except NotText as error:
             raise StartError(f"{error}.") from None
-        self._record = self._load()
+        record = _read_record(files, str(rules_file))
+        self._completes_restore = record is not None and record.is_of_restore
+        self._record = record if record and record.database == name else _Record(name)
 
     @property
     def _database(self) -> StoredDatabase | None:
@@ -106,6 +113,8 @@ class Deployment:
         record = self._record
         is_known = _digest(self._text) in (record.tolerated, record.deployed)
         rules = parser.parse(self._text, allow_loopholes=is_known)
+        if database is not None and not self._completes_restore:
+            self._node.rules.check_change(database, rules)
         current_rules = None if database is None else parser.rules_of(database)
         if current is not None and current_rules is not None and current_rules.loopholes:
             record = replace(record, tolerated=_digest(current))
@@ -145,10 +154,6 @@ class Deployment:
                 why=error.strerror,
             )
 
-    def _load(self) -> _Record:
-        record = _read_record(self._files, str(self._rules_file))
-        return record if record and record.database == self._name else _Record(self._name)
-
     def _save(self, record: _Record) -> None:
         if record == self._record:
             return
@@ -180,12 +185,16 @@ def forget_lost_rules(catalogue: Catalogue, files: Files) -> None:
     :raise StartError: if the record cannot be read.
     """
     record = _read_record(files, "the application's rules")
-    if record is None or record.deployed is None:
-        return
-    database = catalogue.by_name.get(record.database.encode())
-    if database is None or parser.text_of(database) is None:
+    databases = catalogue.by_name.items()
+    with_rules = {name.decode() for name, one in databases if parser.text_of(one) is not None}
+    if record is None and not with_rules:
+        # On a new volume, only the next start knows the name of the application's database.
+        record = _Record(database="")
+    elif record is not None and record.deployed is not None and record.database not in with_rules:
         record = _Record(record.database, tolerated=record.deployed)
-        replace_durably(files, RECORD_NAME, json.dumps(asdict(record)).encode())
+    else:
+        return
+    replace_durably(files, RECORD_NAME, json.dumps(asdict(record)).encode())
 
 
 def _read_record(files: Files, rules_name: str) -> _Record | None:

@@ -27,6 +27,13 @@ _VARIABLE: Final = re.compile(r"\{[^{}/]*\}")
 _COMPUTED: Final = "{...}"
 """The placeholder for a part of a key that an expression computes. It may span several segments."""
 
+KEEP_ANONYMOUS: Final = (
+    "these rules turn accounts on and drop auth.anonymous in one step, so the anonymous users would"
+    ' lose their keys; keep auth.anonymous for now, and follow "Move the keys of anonymous users"'
+    " in docs/guide/accounts.md"
+)
+"""The refusal of rules for which :func:`cuts_off_anonymous_users` holds."""
+
 
 def warnings_of(rules: Rules) -> list[str]:
     """Return a warning for each key or pattern that the rules look up and no template matches, for
@@ -147,12 +154,9 @@ def _shape(text: str) -> str:
     return _VARIABLE.sub("*", text)[:_COMPARED]
 
 
-def warnings_of_change(old: Rules | None, new: Rules) -> list[str]:
-    """Return a warning if ``new`` turns accounts on in a database that admits anonymous users."""
-    if old is None or old.anonymous is None or old.accounts or not new.accounts:
-        return []
-    return [
-        "[auth.accounts] gives the existing anonymous users new ids as soon as their page connects"
-        " with accounts, so they lose access to their keys; if you have real users, keep"
-        " auth.anonymous and the former page until you can move their keys"
-    ]
+def cuts_off_anonymous_users(old: Rules | None, new: Rules) -> bool:
+    """Whether ``new`` turns accounts on and drops ``anonymous`` in one step. Guests have other ids
+    than anonymous users, so nobody could reach or move the keys of those users."""
+    if old is None or old.anonymous is None or old.accounts:
+        return False
+    return bool(new.accounts) and new.anonymous is None

@@ -14,7 +14,7 @@ from nuntwist.access.rules import parser
 from nuntwist.app.folder import RULES_FILE
 from nuntwist.base.addresses import is_postgresql
 from nuntwist.cli.accounts.extra import require_postgres_extra
-from nuntwist.cli.admin import report_invalid_values, warn_of_change, warn_of_rules
+from nuntwist.cli.admin import check_change, report_invalid_values, warn_of_rules
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.functions import load_functions
 from nuntwist.cli.app.options import database_option, folder_argument
@@ -63,8 +63,10 @@ def apply(node: RemoteNode, folder: Path, name: str, check: bool, initial: bool)
                 f"Warning: {printable(name)} keeps rules that differ from {RULES_FILE}; to replace"
                 f" them, run nun-db apply {printable(str(folder))}"
             )
-        elif not store_rules(calls, name, text):
-            say(f"The rules of {printable(name)} are up to date.")
+        else:
+            check_change(calls, name, text)
+            if not store_rules(calls, name, text):
+                say(f"The rules of {printable(name)} are up to date.")
 
 
 def _is_first_deployment(node: RemoteNode) -> bool:
@@ -122,7 +124,6 @@ def store_rules(calls: client.Admin, name: str, text: str) -> bool:
     """
     _refuse_new_loopholes(calls, name, text)
     warn_of_rules(text)
-    warn_of_change(calls, name, text)
     try:
         if calls.get_rules(name) == text:
             return False

@@ -11,7 +11,7 @@ from typing import Final
 
 from nuntwist import client
 from nuntwist.app import App
-from nuntwist.cli.admin import warn_of_change, warn_of_rules, warn_of_sizes
+from nuntwist.cli.admin import check_change, warn_of_rules, warn_of_sizes
 from nuntwist.cli.output import CliError, printable, remark, say
 from nuntwist.errors import counted
 from nuntwist.jobs.inspection import find_mismatches
@@ -31,7 +31,7 @@ def check_release(calls: client.Admin, name: str, rules: str, app: App | None) -
     :raise NuntwistError: the client's error, if the node refuses or cannot be reached.
     """
     warn_of_rules(rules)
-    warn_of_change(calls, name, rules)
+    check_change(calls, name, rules)
     try:
         values = calls.check_values(name, rules=rules)
     except client.NotFound:

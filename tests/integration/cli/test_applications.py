@@ -331,7 +331,8 @@ def test_the_template_with_accounts_passes_its_tests_and_has_the_code_of_the_gui
     for table in block(guide, "toml", "Write the rules").split("\n\n"):
         assert table in (tmp_path / "rules.toml").read_text()
     pages = guide, ROOT / "docs/guide/accounts.md", ROOT / "docs/reference/accounts.md"
-    for script in [script for page in pages for script in blocks(page, "js")]:
+    scripts = {script for page in pages for script in blocks(page, "js")}
+    for script in scripts - {block(pages[1], "js", "Move the keys of anonymous users")}:
         # The template has no profiles, but calls another function in the same way.
         expected = script.replace("ensure_profile", "accept_invitations")
         assert expected in (tmp_path / "public/app.js").read_text()

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from nuntwist.cli import keys, main
-from nuntwist.client import Database, connect
+from nuntwist.client import Admin, Database, Invalid, connect
 from tests.support.memory_nodes.fake_node import Outcome, Run, is_refused
 from tests.support.memory_nodes.rules import QA
 from tests.support.processes.command_line import CREDENTIALS, NUN_DB, url
@@ -250,16 +250,30 @@ def test_dropping_says_that_uploads_stay(run: Run, db: Database, tmp_path: Path)
     assert "files purge -d d" in run("drop-db", "-d", "d", "--yes").err
 
 
-def test_turning_accounts_on_warns_of_anonymous_users(
-    run: Run, db: Database, tmp_path: Path
+def test_accounts_do_not_replace_anonymous_users_in_one_step(
+    run: Run, db: Database, shared: Process, tmp_path: Path
 ) -> None:
+    anonymous, accounts = 'auth.anonymous = "10/hour"\n', "[auth.accounts]\n"
     rules = tmp_path / "rules.toml"
     store = ("rules", "set", "-d", "d", str(rules))
-    rules.write_text('[auth]\nanonymous = "10/hour"')
-    assert run(*store).status == 0
-    rules.write_text("[auth.accounts]")
-    assert "new ids" in run(*store).err
-    assert "new ids" not in run(*store).err
+    apply = ("apply", "-d", "d", str(tmp_path))
+    # The database is still empty.
+    for text in (anonymous, accounts, anonymous):
+        rules.write_text(text)
+        assert run(*store).status == 0
+    db.set("notes/1", "milk")
+    rules.write_text(accounts)
+    for command in (store, apply, (*apply, "--check")):
+        outcome = run(*command)
+        assert (outcome.status, "keep auth.anonymous for now" in outcome.err) == (1, True)
+    admin = Admin(url(shared), USER, PASSWORD)
+    with pytest.raises(Invalid, match="Move the keys of anonymous users"):
+        admin.set_rules("d", accounts)
+    assert admin.get_rules("d") == anonymous
+    for text in (anonymous + accounts, accounts):
+        rules.write_text(text)
+        outcome = run(*apply)
+        assert (outcome.status, outcome.err) == (0, "")
 
 
 def test_publish_reaches_a_listener(run: Run, db: Database) -> None:

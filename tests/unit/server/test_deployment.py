@@ -104,3 +104,46 @@ def test_a_damaged_record_is_named(server: Server, content: bytes) -> None:
     replace_durably(server.files, deployment.RECORD_NAME, content)
     with pytest.raises(StartError, match=r"deployment\.json .* remove it"):
         server.start(FIRST)
+
+
+ANONYMOUS = 'auth.anonymous = "10/hour"\n'
+ACCOUNTS = "[auth.accounts]\n"
+
+
+def with_anonymous_users(folder: Path) -> Server:
+    server = Server(folder)
+    server.start(ANONYMOUS)
+    server.node.writer.write_unchecked(server.node.catalogue.by_name[b"app"], b"notes/1", b"1")
+    return server
+
+
+@pytest.mark.parametrize("has_record", [True, False])
+def test_accounts_replace_anonymous_users_only_in_two_steps(
+    tmp_path: Path, has_record: bool
+) -> None:
+    server = with_anonymous_users(tmp_path)
+    if not has_record:
+        server.files.remove(deployment.RECORD_NAME)
+    for _ in range(2):
+        with pytest.raises(StartError, match=r"cannot be deployed: .* keep auth\.anonymous for"):
+            server.start(ACCOUNTS)
+    for text in (ANONYMOUS, ANONYMOUS + ACCOUNTS, ACCOUNTS):
+        assert server.start(text) == text
+
+
+def test_an_empty_database_gets_accounts_in_one_step(tmp_path: Path) -> None:
+    server = with_anonymous_users(tmp_path)
+    server.node.writer.write_unchecked(server.node.catalogue.by_name[b"app"], b"notes/1", None)
+    assert server.start(ACCOUNTS) == ACCOUNTS
+
+
+@pytest.mark.parametrize("has_served", [False, True])
+def test_a_backup_from_before_the_accounts_gets_the_rules_of_the_release(
+    tmp_path: Path, has_served: bool
+) -> None:
+    server = Server(tmp_path)
+    if has_served:
+        server.start(ACCOUNTS)
+    deployment.forget_lost_rules(MemoryNode().node.catalogue, server.files)
+    server.node = with_anonymous_users(tmp_path).node
+    assert server.start(ACCOUNTS) == ACCOUNTS
