@@ -6,7 +6,7 @@ the store has a marker with a random *deployment id*, and only the deployment wi
 The id is an internal key of ``$admin``, so it survives a failover, and no backup contains it. A
 copied data directory and a snapshot do contain it, so a primary replaces an id that it got that
 way. The primary logs the id again at each sweep, so a member that was seeded from a copy and has
-then followed its replica set keeps the id.
+then followed its replica set keeps the id. So does a node to which a prefix in S3 was handed over.
 
 The first deployment to use a store may be the staging copy, to which the uploads of production look
 unreferenced. So a deployment that uploads to the store of another one marks it as *shared*, and
@@ -19,7 +19,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
-from nuntwist.base.log_entry import INDEX, SET, VALUE
+from nuntwist.base.log_entry import INDEX, SET
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.file_records import FILE_PREFIX
 from nuntwist.files.stores import FileStore, FolderStore
@@ -52,6 +52,12 @@ class Ownership:
         """Whether the deployment has an id, which it gets with its first file."""
         return self._catalogue.admin.value(DEPLOYMENT_KEY) is not None
 
+    @property
+    def has_copied_id(self) -> bool:
+        """Whether the id is still that of the deployment from which the data came."""
+        entry = self._catalogue.admin.find(DEPLOYMENT_KEY)
+        return entry is not None and entry[INDEX] <= self._copied_until
+
     def log_id(self, *, replace: bool = False) -> bytes:
         """Write the deployment id to the log, and return it.
 
@@ -59,10 +65,7 @@ class Ownership:
         :raise CommandError: if writes are refused.
         """
         admin = self._catalogue.admin
-        entry = admin.find(DEPLOYMENT_KEY)
-        current = None
-        if entry is not None and entry[INDEX] > self._copied_until and not replace:
-            current = entry[VALUE]
+        current = None if replace or self.has_copied_id else admin.value(DEPLOYMENT_KEY)
         deployment_id = current or token_hex(16).encode()
         self._state.change(admin, SET, DEPLOYMENT_KEY, deployment_id)
         return deployment_id

@@ -74,6 +74,7 @@ class Recovery:
     :param oplog: must be open, and so must ``storage``.
     :param is_new: whether this node has never had data, so that it may start from snapshots alone.
     :param replaced: the names of the databases that an offline restore replaces.
+    :param is_handed_over: whether the snapshots are known to be the last state of their node.
     :ivar applied: the index of the last log entry that the recovered state contains.
     :ivar last_stamp: the highest timestamp of a write in the log or the snapshots.
     """
@@ -87,7 +88,9 @@ class Recovery:
         storage: IStorage,
         is_new: bool = False,
         replaced: Collection[bytes] = (),
+        is_handed_over: bool = False,
     ) -> None:
+        self._is_handed_over = is_handed_over
         self._replaced = replaced
         self.applied = 0
         self._held_to = 0
@@ -124,12 +127,17 @@ class Recovery:
         reached = self._reached
         if reached > self._oplog.last:
             is_linked = any(database.links for database in self._catalogue.by_id.values())
+            may_lack_sent_writes = is_linked and not self._is_handed_over
             admin = self._storage.held.get(ADMIN_ID)
-            if is_linked or admin is None or reached != Position(admin.epoch, admin.index):
+            if (
+                may_lack_sent_writes
+                or admin is None
+                or reached != Position(admin.epoch, admin.index)
+            ):
                 # The snapshots were taken at different log indexes, and the log between them is
-                # missing; or a database is linked with another replica set. Record no epoch, so
-                # that no other node mistakes this state for a point in its own log and continues
-                # from it.
+                # missing; or a linked site may have later writes of the former node. Record no
+                # epoch, so that no other node mistakes this state for a point in its own log and
+                # continues from it.
                 reached = Position(NO_EPOCH, reached.index)
             self._oplog.begin_after(reached)
         replayed = self._replay(max(0, self._catalogue.admin.saved_index))

@@ -3,6 +3,7 @@
 - ``served_node`` lists the parts of the node on one machine, such as the accounts server.
 - ``restore_request`` is how ``restore-app`` asks that node for a restore.
 - ``accounts_supervisor`` is the service that runs the accounts server.
+- ``accounts_check`` refuses to serve keys whose accounts were lost.
 - ``restored_accounts`` switches to the accounts that a restore has unpacked.
 
 An *instance* is one of several such nodes that keep their data in PostgreSQL (``NUN_OPLOG``):

@@ -20,6 +20,7 @@ from nuntwist.programs.node_program import (
     ProcessTuning,
     SignalHandlers,
 )
+from nuntwist.programs.serve.accounts_check import AccountsCheck
 from nuntwist.programs.serve.accounts_supervisor import AccountsService
 from nuntwist.programs.serve.restore_request import RestoreRequest
 from nuntwist.server.service import DatabaseService
@@ -54,6 +55,7 @@ def single_node(reactor: Any, plan: ServePlan) -> DatabaseService:
         *served_parts(service, signals, plan),
         RestoreWatch(service, signals),
         RulesDeployment(service, creates_database=True),
+        AccountsCheck(service, plan.accounts_environment.get("ACCOUNTS_DATA", "")),
     ]
     return service
 

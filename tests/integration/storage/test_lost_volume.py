@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -11,10 +12,12 @@ from secrets import token_hex
 
 import pytest
 
-from nuntwist.client import connect
+from nuntwist.client import Admin, connect
 from tests.support.browsers.domain import Mail, served
 from tests.support.documents import ROOT, block, blocks
-from tests.support.processes.harness import LIMIT, clean_environment, wait_until
+from tests.support.processes.command_line import url
+from tests.support.processes.fixtures import Start
+from tests.support.processes.harness import LIMIT, PASSWORD, USER, clean_environment, wait_until
 from tests.support.processes.instances import NUN_DB, Served, nun_db
 from tests.support.processes.ports import free_ports
 from tests.support.processes.production import Production, lose_disks, shell, upload
@@ -118,15 +121,90 @@ def test_an_application_returns_with_the_upload_and_the_job_of_its_last_day(
     assert objects_under(s3.client, container.root) == objects
     assert [path.name for path in container.volume.iterdir()] == ["backup"]
 
+    # A platform starts the application again after the refusal.
+    for expected in ("got the snapshots of 2 databases", "recovered 1 database"):
+        with container.serve() as server:
+            assert server.process.wait(2 * LIMIT) == 1
+            assert expected in server.log
+            assert "there are no accounts in" in server.log
     assert "can sign in as any user" in container.run(RESTORE_ACCOUNTS)
     with container.serve(REMINDER="sent") as server:
-        assert "got the snapshots of 2 databases" in server.ready().log
+        server.ready()
         assert ann.photo() == "today"
         assert "send_reminder" in container.run(AFTER_START)
         container.run("nun-db jobs retry --state held")
         wait_until(lambda: "sent" in ann.send("GET", "/v1/db/app/keys/reminded").text, "the job")
         assert "deleted 1 file" in container.run("nun-db files purge -d app")
         container.run("nun-db status")
+
+
+def test_an_orderly_deployment_without_a_disk_keeps_jobs_files_and_links(
+    container: Container, start: Start
+) -> None:
+    container.variables["ACCOUNTS_DATA"] = str(container.app.with_name("accounts"))
+    other_site = start()
+    other_site.create("shop")
+    Admin(url(other_site), USER, PASSWORD).create_user("shop", "ship", "link-secret", "s *")
+    ann = Visitor(container.port)
+    with container.serve() as server:
+        server.ready()
+        ann.sign_in()
+        ann.photo(upload="last night")
+        ann.photo(upload="today")
+        with connect(ann.url, "app", token=ann.token, timeout=LIMIT) as db:
+            db.call("remind", {})
+        server.admin.create_database("shop", "tok")
+        server.admin.link_database("shop", [url(other_site)], "ship", "link-secret")
+        with connect(ann.url, "shop", token="tok", timeout=LIMIT) as shop:
+            shop.set("before", 1)
+        wait_until(lambda: "value 1" in other_site.admin("use-db shop tok", "get before"), "a sync")
+        server.process.terminate()
+        assert server.process.wait(LIMIT) == 0
+    other_site.admin("use-db shop tok", "set meanwhile 2")
+
+    # A release that does not start must not spoil the hand-over.
+    shutil.rmtree(container.volume)
+    with socket.create_server(("127.0.0.1", container.port)), container.serve() as server:
+        assert server.process.wait(LIMIT) == 1
+        assert "got the snapshots" in server.log
+    shutil.rmtree(container.volume)
+    with container.serve(REMINDER="sent") as server:
+        server.ready()
+        assert container.run("nun-db jobs list --state held --json") == ""
+        wait_until(lambda: "sent" in ann.send("GET", "/v1/db/app/keys/reminded").text, "the job")
+        assert "deleted 1 file" in container.run("nun-db files purge -d app")
+        with connect(ann.url, "shop", token="tok", timeout=LIMIT) as shop:
+            shop.set("after", 3)
+            wait_until(lambda: len(shop.query("*")) == 3, "the write of the other site")
+        wait_until(lambda: "value 3" in other_site.admin("use-db shop tok", "get after"), "a sync")
+        assert "restored" not in container.run("nun-db status") + server.log
+
+
+def test_only_the_node_that_replaces_another_needs_its_accounts(container: Container) -> None:
+    rules = container.app / "rules.toml"
+    with_accounts = rules.read_text()
+    rules.write_text(with_accounts.replace('[auth.accounts]\nname = "Notes"\n', ""))
+    for _ in range(2):
+        shutil.rmtree(container.volume, ignore_errors=True)
+        with container.serve() as server:
+            server.ready()
+            if "got the snapshots" in server.log:
+                server.admin.set_rules("app", with_accounts)
+            server.stop()
+    # These are the first accounts of a node that has started from its snapshots.
+    rules.write_text(with_accounts)
+    with container.serve() as server:
+        server.ready().stop()
+
+    shutil.rmtree(container.volume)
+    own_prefix = container.variables.pop("NUN_S3_PREFIX")
+    with container.serve(NUN_S3_READ_PREFIX=own_prefix, NUN_S3_PREFIX=f"{own_prefix}2") as copy:
+        assert "lacks all later writes" in copy.ready().log
+
+    shutil.rmtree(container.volume)
+    (container.volume / "accounts").mkdir(parents=True)
+    with container.serve(NUN_S3_PREFIX=own_prefix) as server:
+        assert "got the snapshots" in server.ready().log
 
 
 def test_replaced_data_that_came_from_s3_outlasts_the_volume(

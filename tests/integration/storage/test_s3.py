@@ -191,9 +191,9 @@ def test_a_new_node_starts_on_a_prefix_only_when_its_node_has_stopped(
     assert "Traceback" not in laptop.log
     production.create("later")
     assert production.stop() == 0
-    assert heartbeat_of(s3.client, prefix) is None
     with laptop:
         assert {"shop", "later"} <= set(databases(laptop))
+        assert "whether another node still runs" not in laptop.log.partition("Another node")[2]
 
 
 def test_a_node_can_be_stopped_while_it_waits_for_its_prefix(

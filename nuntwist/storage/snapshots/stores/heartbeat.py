@@ -1,8 +1,11 @@
 """Keeps a node from taking the S3 prefix of a node that is running.
 
-A node rewrites the object ``PREFIX/running`` with its id and random bytes, and deletes it when it
-stops. A new node watches that object before it downloads the snapshots. If the object changes,
-another node is running. If it stays the same, its writer has crashed. No clocks are compared.
+A node rewrites the object ``PREFIX/running`` with its id and random bytes. A new node watches that
+object before it downloads the snapshots. If the object changes, another node is running. If it
+stays the same, its writer has crashed. No clocks are compared.
+
+A stopping node deletes the object, or leaves a *farewell* in it if the prefix has all its writes.
+The next node of any release overwrites that, so a farewell counts for one start.
 
 This is no lock: the conditional writes of the manifest still decide which node owns the prefix
 (:mod:`nuntwist.storage.snapshots.stores.s3`). So a node that has data watches the object only if
@@ -29,7 +32,9 @@ QUIET_SECONDS: Final = 3 * BEAT_SECONDS
 """A node counts as dead when the object has not changed for this long."""
 POLL_SECONDS: Final = 1
 STOP_SECONDS: Final = 5
-"""How long a stopping node waits for the deletion of the object."""
+"""How long a stopping node waits for its last request."""
+_STOPPED: Final = b" stopped "
+"""Separates the id of a node from its farewell."""
 
 _logger = Logger()
 
@@ -68,10 +73,12 @@ class PrefixHeartbeat:
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
         self._has_claimed = False
+        self._farewell = b""
 
-    def claim(self) -> None:
+    def claim(self) -> bytes:
         """Wait until no other node runs on the prefix, and write the object. This blocks.
 
+        :return: the farewell of the previous node; empty if there is none.
         :raise StartError: if another node is running.
         :raise StorageUnavailable: if the object cannot be read or written.
         """
@@ -88,6 +95,7 @@ class PrefixHeartbeat:
             if found[0] != content:
                 raise self._in_use() from None
         self._has_claimed = True
+        return b"" if seen is None else seen[0].partition(_STOPPED)[2]
 
     def require_no_other_node(self) -> None:
         """Like :meth:`claim`, but write nothing, and do not wait after a crash of this node."""
@@ -96,10 +104,10 @@ class PrefixHeartbeat:
             self._wait_for_silence(seen)
 
     def _wait_for_silence(self, seen: tuple[bytes, str] | None) -> tuple[bytes, str] | None:
-        """Watch the object, given its content and ETag. Return these if it is abandoned, or None if
-        there is no object."""
-        if seen is None:
-            return None
+        """Watch the object, given its content and ETag. Return these once its node has stopped or
+        crashed, or None if there is no object."""
+        if seen is None or _STOPPED in seen[0]:
+            return seen
         _logger.warn(
             "waiting up to {seconds} s to see whether another node still runs on {place}",
             seconds=QUIET_SECONDS,
@@ -108,8 +116,8 @@ class PrefixHeartbeat:
         for _ in range(QUIET_SECONDS // POLL_SECONDS):
             self._sleep(POLL_SECONDS)
             found = self._prefix.get(RUNNING)
-            if found is None:
-                return None
+            if found is None or _STOPPED in found[0]:
+                return found
             if found != seen:
                 raise self._in_use()
         return seen
@@ -131,7 +139,7 @@ class PrefixHeartbeat:
             self._thread.start()
 
     def run(self, is_owner: Callable[[], bool], wait_for_stop: Callable[[float], bool]) -> None:
-        """Rewrite the object until the node stops, and then delete it.
+        """Rewrite the object until the node stops, and then release it.
 
         A failed request is ignored, because the uploads report an outage.
 
@@ -147,10 +155,20 @@ class PrefixHeartbeat:
             is_stopping = wait_for_stop(BEAT_SECONDS)
         if is_owner():
             with suppress(StorageUnavailable):
-                self._prefix.remove([RUNNING])
+                self._release()
 
-    def stop(self) -> None:
-        """End the thread, which deletes the object. This blocks for at most ``STOP_SECONDS``."""
+    def _release(self) -> None:
+        if self._farewell:
+            self._prefix.put(RUNNING, BytesIO(self._own_id + _STOPPED + self._farewell))
+        else:
+            self._prefix.remove([RUNNING])
+
+    def stop(self, farewell: bytes = b"") -> None:
+        """End the thread. This blocks for at most ``STOP_SECONDS``.
+
+        :param farewell: what the thread leaves in the object; if it is empty, that is deleted.
+        """
+        self._farewell = farewell
         self._stopping.set()
         if self._thread is not None:
             self._thread.join(STOP_SECONDS)

@@ -12,6 +12,7 @@ import pytest
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.heartbeat import RUNNING, PrefixHeartbeat
+from nuntwist.storage.snapshots.stores.manifest import encode
 from nuntwist.storage.snapshots.stores.s3 import MANIFEST, BucketCopy
 from tests.support.memory_nodes.bucket import Bucket
 
@@ -120,6 +121,71 @@ def test_a_claim_survives_a_lost_response_but_not_a_refusal() -> None:
     place.around_put = Mock(side_effect=StorageUnavailable("access is denied"))
     with pytest.raises(StorageUnavailable, match="denied"):
         PrefixHeartbeat(place, place.sleep).claim()
+
+
+def stopped_in_order() -> Place:
+    """Return a prefix whose node has handed it over."""
+    place = Place()
+    node = place.node()
+    node.open(empty=True)
+    node.start_heartbeat()
+    node.hand_over()
+    node.close()
+    return place
+
+
+def is_handed_over(place: Place) -> bool:
+    """Start a node that serves and then stops without its last snapshots."""
+    node = place.node()
+    node.open(empty=True)
+    node.start_heartbeat()
+    node.close()
+    return node.is_handed_over
+
+
+def test_a_hand_over_needs_no_wait_and_counts_for_one_start() -> None:
+    place = stopped_in_order()
+    assert [is_handed_over(place), is_handed_over(place), place.seconds] == [True, False, 0]
+
+
+def test_the_wait_ends_with_a_hand_over() -> None:
+    place = stopped_in_order()
+    farewell = place.objects[RUNNING]
+    place.objects[RUNNING] = OTHER
+    place.events[4] = lambda: place.objects.update(running=farewell)
+    assert (is_handed_over(place), place.seconds) == (True, 4)
+
+
+def test_a_start_that_fails_passes_the_hand_over_on() -> None:
+    place = stopped_in_order()
+    node = place.node()
+    node.open(empty=True)
+    node.close()
+    assert is_handed_over(place)
+
+
+def test_a_restart_on_the_same_disk_ends_the_hand_over() -> None:
+    place = stopped_in_order()
+    node = place.node(is_new=False)
+    node.open(empty=False)
+    node.start_heartbeat()
+    node.close()
+    assert (node.is_handed_over, is_handed_over(place)) == (False, False)
+
+
+@pytest.mark.parametrize("change", ["copied prefix", "other manifest", "read prefix"])
+def test_only_the_same_snapshots_in_the_same_prefix_are_handed_over(change: str) -> None:
+    place = stopped_in_order()
+    node = place.node()
+    if change == "copied prefix":
+        place.uri = lambda name="": f"s3://bucket/staging/{name}"
+    elif change == "other manifest":
+        place.objects[MANIFEST] = encode([])
+    else:
+        node.source = Place()
+    node.open(empty=True)
+    node.close()
+    assert not node.is_handed_over
 
 
 def test_a_failed_download_releases_the_prefix() -> None:
