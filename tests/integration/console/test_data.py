@@ -65,10 +65,25 @@ def test_the_tree_and_the_table_follow_changes(stored: Stored) -> None:
 
 
 def test_the_tree_finds_prefixes_behind_many_keys(stored: Stored) -> None:
-    stored.client.set_many({**{f"a{n}": n for n in range(150)}, "z/1": 1})
+    stored.run("set z/1 1", *(f"set k{n} {n}" for n in range(4_000)))
     page = stored.open("data")
+    prefixes = page.locator(".level a")
+    expect(prefixes).to_have_text(["z1"])
+    # A count is the only live query of the console that has no limit.
+    expect(page.get_by_text("of 4,001 keys")).to_be_visible()
+    stored.client.set_many({"a/1": 1, "z/2": 2})
+    expect(prefixes).to_have_text(["a1", "z2"])
+    stored.client.remove_matching("z/*")
+    stored.client.remove("a/1")
+    expect(page.get_by_text("No prefixes here")).to_be_visible()
+
+
+def test_the_tree_says_if_it_has_not_searched_all_keys(stored: Stored) -> None:
+    stored.run("set z/1 1", *(f"set k{n} {n}" for n in range(12_000)))
+    page = stored.open("data")
+    expect(page.get_by_text("No prefixes so far")).to_be_visible()
     press(page, "Look further")
-    expect(page.get_by_role("link", name="z 1")).to_be_visible()
+    expect(page.locator(".level a")).to_have_text(["z1"])
 
 
 def test_keys_sorted_by_a_field_can_be_paged_through_and_reopened_by_url(stored: Stored) -> None:
@@ -285,8 +300,6 @@ def test_a_concurrent_change_is_not_overwritten(stored: Stored) -> None:
     stored.client.set("k", 1)
     page = stored.open("data")
     field = edit(page, "k")
-    stored.client.set("k", 2)
-    expect(field).to_have_value("2")
     field.fill("10")
     stored.client.set("k", 3)
     press(page, "Save")

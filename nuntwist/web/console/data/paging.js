@@ -9,7 +9,7 @@ import { isCancelled } from "../ui/ui.js";
 
 /** Fetch only the first response to a query, where `db.query` would continue up to its limit.
  * @param {Database} db @param {Query & {pattern: string}} query @param {AbortSignal} signal */
-async function firstResponse(db, query, signal) {
+export async function firstResponse(db, query, signal) {
   for (;;) {
     try {
       return await db.request("get", { ...query, after: query.after ?? undefined }, { signal });

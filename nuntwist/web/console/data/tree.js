@@ -1,15 +1,20 @@
 // The tree of prefixes with their counts. Only the open levels are read.
 
 import { arrange, fill, h, icon } from "../ui/dom.js";
-import { cursorAfter, watchPage, within } from "./paging.js";
+import { within } from "./paging.js";
+import { watchPrefixes } from "./prefixes.js";
 import { button, explain, number } from "../ui/ui.js";
 
-/** @import { Page } from "./paging.js" */
+/** @import { Found } from "./prefixes.js" */
 /** @import { Context } from "../views.js" */
 /** @typedef {{item: HTMLElement, count: HTMLElement, life: AbortController}} Branch */
 
-/** How many keys and sub-prefixes of one tree level are read at a time. */
-const LEVEL_ITEMS = 100;
+/** Say why a level shows no prefix. @param {Found} found @param {boolean} isFirstPart */
+function absenceOf({ more, isSearching }, isFirstPart) {
+  if (isSearching) return "Looking for prefixes…";
+  if (more) return "No prefixes so far. More keys follow.";
+  return isFirstPart ? "No prefixes here." : "No further prefixes.";
+}
 
 export class Tree {
   element = h("nav", { class: "tree card", "aria-label": "Prefixes" });
@@ -89,38 +94,37 @@ export class Tree {
     const note = h("p", { class: "hint" });
     /** @type {Map<string, Branch>} */
     const branches = new Map();
-    /** @type {{shallow: true, limit: number, after?: string}} */
-    const query = { shallow: true, limit: LEVEL_ITEMS };
-    /** @type {Page} */
+    /** @type {Found} */
     let shown;
+    /** The cursor at which the shown part of the level begins. @type {string | undefined} */
+    let cursor;
     let life = within(signal);
-    /** @param {Page} page */
-    const onPage = (page) => {
-      shown = page;
+    /** @param {Found} found */
+    const onFound = (found) => {
+      shown = found;
       for (const [name, branch] of branches) {
-        if (!page.prefixes.has(name) && branches.delete(name)) branch.life.abort();
+        if (!found.prefixes.has(name) && branches.delete(name)) branch.life.abort();
       }
-      const items = [...page.prefixes].map(([name, keys]) => {
+      const items = [...found.prefixes].map(([name, keys]) => {
         const branch = branches.get(name) ?? this.#branch(prefix, name, signal);
         branches.set(name, branch);
         fill(branch.count, number(keys));
         return branch.item;
       });
       arrange(list, items);
-      const isPart = page.more || query.after;
-      fill(note, !items.length && (isPart ? "These keys have no prefixes." : "No prefixes here."));
-      further.hidden = !page.more;
-      first.hidden = !query.after;
+      fill(note, !items.length && absenceOf(found, !cursor));
+      further.hidden = !found.more || found.isSearching;
+      first.hidden = !cursor;
     };
     /** @param {string} [after] */
     const load = (after) => {
       life.abort();
       life = within(signal);
-      query.after = after;
+      cursor = after;
       const onError = (/** @type {any} */ error) => fill(note, explain(error));
-      watchPage(db, prefix, { ...query }, { signal: life.signal, onPage, onError });
+      watchPrefixes(db, prefix, after, { signal: life.signal, onFound, onError });
     };
-    const next = async () => load(await cursorAfter(db, prefix, query, shown));
+    const next = async () => load(await shown.next());
     const further = button("Look further", next, { kind: "quiet", isRepeatable: true });
     const first = button("First", () => load(), { kind: "quiet" });
     further.hidden = true;
