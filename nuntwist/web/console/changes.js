@@ -49,9 +49,13 @@ export function change(send) {
 export const requestChange = (db, method, params) =>
   change((signal) => db.request(method, params, { signal }));
 
-/** Make the error of a change whose object is no longer as it was shown. @param {string} what */
+/** Make the error of a change whose object is no longer as it was shown.
+ * @param {string} message */
+export const conflict = (message) => failure("conflict", message);
+
+/** Make a `conflict` with the usual message. @param {string} what names the object */
 export const changedMeanwhile = (what) =>
-  failure("conflict", `Nothing was done, because ${what} has changed meanwhile. Look at it again`);
+  conflict(`Nothing was done, because ${what} has changed meanwhile. Look at it again`);
 
 /** Read something again, and fail as `conflict` unless it is as it was shown. This is for the
  * changes that the node does not accept with `if_version`.

@@ -13,7 +13,7 @@ from nuntwist.client import Admin
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.browsers.console import Console, check_accessible
+from tests.support.browsers.console import Console, check_accessible, poll, push
 from tests.support.browsers.console import console as console  # a fixture
 from tests.support.browsers.console import node as node  # a fixture
 from tests.support.processes.command_line import url
@@ -127,6 +127,28 @@ def test_the_conflicts_of_an_arbiter_database_are_resolved_in_order(console: Con
     page.get_by_role("button", name="Decide").click()
     expect(page.get_by_text("No open conflicts")).to_be_visible()
     assert stored(node, "texts", "a_1") == "of both"
+
+
+def test_a_conflict_that_has_taken_the_place_of_another_is_not_decided_unseen(
+    console: Console,
+) -> None:
+    node = console.node
+    node.admin("create-db drafts tok arbiter")
+    with node.select("drafts") as arbiter, node.select("drafts") as writer:
+        arbiter.ask("arbiter")
+        for command in ("set k a", "set k b", "set k c", "set-safe k 0 d", "set-safe k 0 e"):
+            writer.ask(command)
+    page, other = console.open("node?tab=conflicts"), console.open("node?tab=conflicts")
+    expect(page.locator("pre")).to_have_text(["c", "d"])
+    push(other.get_by_role("group", name="Conflicting write"), "Keep this value")
+    expect(other.locator("pre")).to_have_text(["d", "e"])
+    poll(page)
+    expect(page.locator("pre")).to_have_text(["d", "e"])
+    choice = page.get_by_role("group", name="Stored value")
+    push(choice, "Keep this value")
+    expect(page.get_by_text("the conflict has changed meanwhile")).to_be_visible()
+    push(choice, "Keep this value")
+    expect(page.get_by_text("No open conflicts")).to_be_visible()
 
 
 def test_a_downloaded_backup_can_be_restored(

@@ -178,6 +178,7 @@ def test_the_rules_and_the_verdicts_follow_the_node(stored: Stored) -> None:
     press(page, "Check")
     expect(page.get_by_text("Allowed.", exact=True)).to_be_visible()
     stored.admin.set_rules(stored.name, CLOSED)
+    press(page, "Load the new rules")
     expect(area).to_have_value(CLOSED)
     expect(page.get_by_text("All stored values fit")).to_have_count(0)
     expect(page.get_by_text("Refused.", exact=True)).to_be_visible()

@@ -13,6 +13,7 @@ from tests.support.browsers.console import (
     Stored,
     edit,
     press,
+    refuse_reload,
     value_of,
 )
 from tests.support.browsers.console import console as console  # a fixture
@@ -37,13 +38,6 @@ def question(page: Any) -> Any:
 def answer(page: Any, button: str) -> None:
     question(page).get_by_role("button", name=button).press("Enter")
     expect(question(page)).to_have_count(0)
-
-
-def refuse_reload(page: Any) -> None:
-    with page.expect_event("dialog") as asked:
-        page.evaluate("setTimeout(() => location.reload())")
-    assert asked.value.type == "beforeunload"
-    asked.value.dismiss()
 
 
 @pytest.mark.parametrize(("view", "params", "opener", "label"), FIELDS)

@@ -14,7 +14,9 @@ from tests.support.browsers.console import (
     Stored,
     check_accessible,
     edit,
+    poll,
     press,
+    push,
     save,
     value_of,
 )
@@ -26,16 +28,91 @@ from tests.support.browsers.console import stored as stored  # a fixture
 def test_a_value_that_is_saved_during_the_confirmation_is_not_removed(stored: Stored) -> None:
     stored.client.set("k", 1)
     page = stored.open("data")
-    field = edit(page, "k")
+    edit(page, "k")
     press(page, "Remove")
     stored.client.set("k", 2)
-    expect(field).to_have_value("2")
-    press(page, "Remove key")
+    push(page, "Remove key")
     expect(page.get_by_role("alert")).to_contain_text("Nothing was removed")
     assert stored.client.get("k") == 2
+    push(page, "Load the new value")
     press(page, "Remove")
     save(page, "Remove key")
     assert stored.client.get("k") is None
+
+
+def test_each_action_of_the_editor_applies_to_the_opened_version(stored: Stored) -> None:
+    stored.client.set("k", "opened")
+    page = stored.open("data")
+    field = edit(page, "k")
+    page.keyboard.press("End")
+    corner = field.bounding_box()["y"]
+    stored.client.set("k", "theirs")
+    expect(page.get_by_role("group", name="The new value")).to_have_text('"theirs"')
+    expect(field).to_have_value("opened")
+    expect(field).to_have_js_property("selectionStart", 6)
+    assert field.bounding_box()["y"] == corner
+    push(page, "Remove")
+    push(page, "Remove key")
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was removed")
+    field.fill("an edited copy")
+    push(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was written")
+    assert stored.client.get("k") == "theirs"
+
+
+@pytest.mark.parametrize("value", ["opened", "theirs"])
+def test_a_new_ttl_applies_to_the_opened_version(stored: Stored, value: str) -> None:
+    stored.client.set("k", "opened")
+    page = stored.open("data")
+    edit(page, "k")
+    page.get_by_label("TTL").select_option("never")
+    stored.client.set("k", value, ttl_ms=3_600_000)
+    expect(page.locator("dialog .notice.warn")).to_contain_text("It expires on")
+    push(page, "Save")
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was written")
+    assert stored.client.expires_at("k") is not None
+    push(page, "Load the new value")
+    save(page)
+    assert (stored.client.get("k"), stored.client.expires_at("k")) == (value, None)
+
+
+def test_a_further_change_behind_the_warning_must_be_acknowledged_too(stored: Stored) -> None:
+    page = stored.open("data", "key=k")
+    expect(page.get_by_text("There is no such key")).to_be_visible()
+    # Hold the warning in its first moment, in which a click cannot be meant for its buttons.
+    cdp = page.context.new_cdp_session(page)
+    cdp.send("Animation.setPlaybackRate", {"playbackRate": 0})
+    for value in ("2", "3"):
+        stored.run(f"set k {value}")
+        expect(page.get_by_role("group", name="The new value")).to_have_text(value)
+    expect(page.get_by_role("button", name="Overwrite")).to_have_css("pointer-events", "none")
+    cdp.send("Animation.setPlaybackRate", {"playbackRate": 1})
+    push(page, "Overwrite with mine")
+    expect(page.get_by_role("alert")).to_contain_text("has changed again")
+    assert stored.client.get("k") == 3
+    save(page, "Overwrite with mine")
+    assert stored.client.get("k") == {}
+
+
+@pytest.mark.parametrize(("is_ephemeral", "choice"), [(False, "after"), (True, "never")])
+def test_a_key_that_had_a_lifetime_is_created_again_only_with_a_chosen_ttl(
+    stored: Stored, is_ephemeral: bool, choice: str
+) -> None:
+    if is_ephemeral:
+        stored.client.set("k", 1, ephemeral=True)
+    else:
+        stored.client.set("k", 1, ttl_ms=3_600_000)
+    page = stored.open("data")
+    edit(page, "k")
+    stored.client.remove("k")
+    for button in ("Create it again", "Save"):
+        push(page, button)
+        expect(page.get_by_role("alert")).to_contain_text("Choose a TTL")
+    assert stored.client.get("k") is None
+    page.get_by_label("TTL").select_option(choice)
+    save(page, "Create it again")
+    assert stored.client.get("k") == 1
+    assert (stored.client.expires_at("k") is None) == (choice == "never")
 
 
 @pytest.mark.parametrize("button", ["Overwrite with mine", "Create it again"])
@@ -72,7 +149,7 @@ def test_a_selection_is_not_removed_if_one_of_its_keys_has_changed(stored: Store
     expect(page.get_by_role("dialog")).to_be_visible()
     stored.client.set("b", 2)
     press(page, "Remove 2 keys")
-    expect(page.get_by_role("alert")).to_contain_text("one of these keys has changed")
+    expect(page.get_by_role("alert")).to_contain_text("has changed since you ticked it")
     assert stored.client.count("*") == 2
 
 
@@ -98,11 +175,49 @@ def test_a_selection_is_not_removed_if_a_key_changes_before_the_confirmation_ope
     press(page, "Remove 3 selected")
     stored.client.set("b", "unseen")
     release.evaluate("(release) => release()")
-    expect(page.get_by_text("one of these keys has changed")).to_be_visible()
-    expect(page.get_by_role("cell", name="unseen")).to_be_visible()
-    page.get_by_role("button", name="Remove 3 selected").press("Enter")
-    save(page, "Remove 3 keys")
+    expect(page.get_by_text("b has changed since you ticked it")).to_be_visible()
+    assert stored.client.count("*") == 3
+
+
+@pytest.mark.parametrize("value", [1, 2])
+def test_a_row_that_changes_after_its_tick_must_be_ticked_again(stored: Stored, value: int) -> None:
+    stored.client.set_many({"a": 1, "b": 1})
+    page = stored.open("data")
+    page.get_by_label("Select b").check()
+    stored.client.set("b", value)
+    mark = page.get_by_role("row").filter(has_text="Changed")
+    expect(mark).to_have_count(1)
+    # Neither the ticks of other rows nor a refusal acknowledge the change.
+    page.get_by_label("Select all keys").check()
+    for attempt in (1, 2):
+        push(page, "Remove 2 selected")
+        expect(page.get_by_text("b has changed since you ticked it")).to_have_count(attempt)
+    check_accessible(page)
+    page.get_by_label("Select b").uncheck()
+    page.get_by_label("Select b").check()
+    expect(mark).to_have_count(0)
+    push(page, "Remove 2 selected")
+    save(page, "Remove 2 keys")
     assert stored.client.count("*") == 0
+
+
+@pytest.mark.parametrize("width", [1360, PHONE["width"]])
+def test_remove_all_never_takes_the_place_of_the_button_for_a_selection(
+    stored: Stored, width: int
+) -> None:
+    stored.client.set_many({"m/a": 1, "m/b": 1})
+    page = stored.open("data", "prefix=m/")
+    page.set_viewport_size({"width": width, "height": 860})
+    page.get_by_label("Select m/a").check()
+    button = page.get_by_role("button", name="Remove 1 selected")
+    button.scroll_into_view_if_needed()
+    aimed = button.bounding_box()
+    stored.client.remove("m/a")
+    expect(button).to_be_hidden()
+    other = page.get_by_role("button", name="Remove all").bounding_box()
+    is_beside = other["x"] >= aimed["x"] + aimed["width"]
+    is_above = other["y"] + other["height"] <= aimed["y"]
+    assert is_beside or is_above
 
 
 @pytest.mark.parametrize("where", ["", "n%3D1"])
@@ -120,6 +235,20 @@ def test_remove_all_keeps_the_keys_that_are_written_after_its_count(
     press(page, "Remove 1,200 keys")
     expect(page.get_by_text("Removed 1,198 keys. Kept 3 keys")).to_be_visible()
     assert stored.run("keys m/*") == ",".join(["keys ", *later])
+
+
+def test_rules_that_were_only_opened_do_not_follow_a_change(stored: Stored) -> None:
+    stored.admin.set_rules(stored.name, "# first")
+    page = stored.open("access")
+    area = page.get_by_label("Rules", exact=True)
+    area.press("End")
+    stored.admin.set_rules(stored.name, "# second")
+    expect(page.get_by_text("Somebody has changed the rules")).to_be_visible()
+    expect(page.get_by_text("Out of date", exact=True)).to_be_visible()
+    expect(area).to_have_js_property("selectionStart", 7)
+    area.fill("# an edited copy of the first")
+    push(page, "Save rules")
+    expect(page.get_by_role("group", name="The newer rules")).to_have_text("# second")
 
 
 def test_newer_rules_are_shown_before_they_are_replaced(stored: Stored) -> None:
@@ -159,6 +288,21 @@ def test_a_user_that_has_changed_behind_a_dialog_is_left_alone(
     expect(page.get_by_text("the user ann has changed meanwhile")).to_be_visible()
     assert stored.client.command("get-permissions ann")[0].endswith(permissions)
     stored.console.node.select(stored.name, f"ann {token}").close()
+
+
+def test_a_list_does_not_move_another_button_under_the_pointer(stored: Stored) -> None:
+    stored.admin.create_user(stored.name, "bob", "secret", "r a")
+    page = stored.open("access", "tab=users")
+    page.get_by_role("button", name="Remove bob").hover()
+    stored.admin.create_user(stored.name, "ann", "secret", "r a")
+    poll(page)
+    # The test cannot wait for a redraw that must not happen, so it gives the list time for one.
+    page.wait_for_timeout(500)
+    page.mouse.down()
+    page.mouse.up()
+    expect(page.get_by_role("dialog")).to_contain_text("Remove the user bob?")
+    poll(page)
+    expect(page.locator("td").get_by_text("ann", exact=True)).to_be_visible()
 
 
 @pytest.mark.parametrize(("name", "permissions"), [("ann", "everything"), ("all", "r a")])

@@ -89,6 +89,24 @@ def press(page: Any, name: str) -> None:
     page.get_by_role("button", name=name, exact=True).click()
 
 
+def push(page: Any, name: str) -> None:
+    """Press a button with the keyboard, which never counts as part of a double click."""
+    page.get_by_role("button", name=name, exact=True).press("Enter")
+
+
+def poll(page: Any) -> None:
+    """Make the views that poll the node do so now, as they do when their tab is shown."""
+    page.evaluate("document.dispatchEvent(new Event('visibilitychange'))")
+
+
+def refuse_reload(page: Any) -> None:
+    """Reload, check that the browser asks first, and stay on the page."""
+    with page.expect_event("dialog") as asked:
+        page.evaluate("setTimeout(() => location.reload())")
+    assert asked.value.type == "beforeunload"
+    asked.value.dismiss()
+
+
 def value_of(page: Any) -> Any:
     return page.get_by_label("Value", exact=True)
 

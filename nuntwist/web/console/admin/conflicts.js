@@ -2,7 +2,7 @@
 // (a client that picks the winning value). Values are never parsed into JavaScript values, so that
 // long numbers keep their digits.
 
-import { change, checkUnchanged, requestChange } from "../changes.js";
+import { change, changedMeanwhile, checkUnchanged, requestChange } from "../changes.js";
 import { h } from "../ui/dom.js";
 import { coloured, faultOf, indented } from "../ui/json.js";
 import { ask, panel, withId } from "./panels.js";
@@ -30,6 +30,9 @@ const SHOWN = 10;
 /** A value with more characters than this is not indented or coloured. */
 const MAX_COLOURED = 2_000;
 const IN_RESOLUTION = "-2";
+
+/** @param {Conflict} conflict */
+const nameOf = ({ database, key }) => `${database} ${key}`;
 
 /** Parse the response to the `conflicts` command. Each conflicting value stays JSON text, so that
  * long numbers keep their digits.
@@ -137,8 +140,10 @@ async function decide({ session }, conflict, text) {
   toast("The conflict is decided.");
 }
 
-/** @param {Conflict} conflict @param {(text: string) => Promise<void>} choose */
-function conflictCard({ database, key, id, choices }, choose) {
+/** @param {Conflict} conflict
+ * @param {(text: string) => Promise<void>} choose decides with a value that the user has written
+ * @param {(text: string) => Promise<void>} keep decides with one of the shown values */
+function conflictCard({ database, key, id, choices }, choose, keep) {
   const edit = () => {
     const area = h("textarea", { rows: 8, spellcheck: "false" }, new Text(choices[0].text));
     const submit = async () => {
@@ -168,7 +173,7 @@ function conflictCard({ database, key, id, choices }, choose) {
       ),
       withId(
         `${database} ${key} ${at}`,
-        button("Keep this value", () => choose(text)),
+        button("Keep this value", () => keep(text)),
       ),
     );
   const why = id ? "The key waits for an arbiter." : "Linked sites wrote it at the same time.";
@@ -201,15 +206,39 @@ export function conflictsPanel(context) {
     }
     return { conflicts: lists.flatMap(([found]) => found), more: lists.some(([, more]) => more) };
   };
+  /** Each conflict as the list first showed it, by its database and key. A later one of that key
+   * is decided only after the user was told of it. @type {Map<string, Conflict>} */
+  const opened = new Map();
+  /** @param {Conflict} conflict */
+  const cardOf = (conflict) => {
+    const name = nameOf(conflict);
+    if (!opened.has(name)) opened.set(name, conflict);
+    /** @param {string} value */
+    const choose = async (value) => {
+      try {
+        await decide(context, conflict, value);
+      } finally {
+        opened.delete(name);
+        listed.refresh();
+      }
+    };
+    /** @param {string} value */
+    const keep = async (value) => {
+      const first = opened.get(name) ?? conflict;
+      opened.set(name, conflict);
+      if (JSON.stringify(first) !== JSON.stringify(conflict))
+        throw changedMeanwhile("the conflict");
+      await choose(value);
+    };
+    return conflictCard(conflict, choose, keep);
+  };
   /** @type {ReturnType<typeof panel>} */
   const listed = panel(signal, REFRESH_MS, load, ({ conflicts, more }) => {
     const text =
       "A conflict arises when linked sites write a key at the same time, or when a write needs an arbiter.";
-    const cards = conflicts.map((conflict) =>
-      conflictCard(conflict, (value) =>
-        decide(context, conflict, value).finally(() => void listed.refresh()),
-      ),
-    );
+    const names = conflicts.map(nameOf);
+    for (const name of opened.keys()) if (!names.includes(name)) opened.delete(name);
+    const cards = conflicts.map(cardOf);
     return h(
       "div",
       { class: "stack wide" },

@@ -45,7 +45,8 @@ export function tabs(context, view, all) {
 }
 
 /** Make a box that polls its data, and is redrawn when they change. It keeps its scroll
- * position, and the focus on a control with the same `data-id`.
+ * position, and the focus on a control with the same `data-id`. Polling does not redraw it while
+ * the user aims at one of its buttons, because the click could then hit the button of another row.
  * @template T
  * @param {AbortSignal} signal stops the polling @param {number} ms the time between two polls
  * @param {() => Promise<T>} load @param {(data: T) => Child | Child[]} draw */
@@ -54,6 +55,14 @@ export function panel(signal, ms, load, draw) {
   const content = h("div", { class: "content" }, h("p", { class: "loading muted" }, "Loading…"));
   let shown = "";
   let latest = 0;
+  /** The button onto which the pointer has moved, until it is clicked. @type {Element | null} */
+  let aimedAt = null;
+  content.addEventListener("pointermove", (event) => {
+    aimedAt = /** @type {Element} */ (event.target).closest("button");
+  });
+  content.addEventListener("click", () => {
+    aimedAt = null;
+  });
   /** @param {T} data */
   const redraw = (data) => {
     const focused = content.contains(document.activeElement) ? document.activeElement : null;
@@ -70,11 +79,13 @@ export function panel(signal, ms, load, draw) {
     );
     if (same instanceof HTMLElement) same.focus({ preventScroll: true });
   };
-  const refresh = async () => {
+  /** @param {boolean} isPoll */
+  const loadAndDraw = async (isPoll) => {
     const turn = ++latest;
     try {
       const data = await load();
       if (turn !== latest) return;
+      if (isPoll && aimedAt?.matches(":hover")) return;
       fill(problem);
       const text = JSON.stringify(data);
       if (text !== shown || hasWithdrawn(content)) redraw(data);
@@ -87,7 +98,8 @@ export function panel(signal, ms, load, draw) {
       update(problem, notice("bad", explain(error), shown && " What follows may be out of date."));
     }
   };
-  repeat(ms, signal, refresh);
+  repeat(ms, signal, () => loadAndDraw(true));
+  const refresh = () => loadAndDraw(false);
   return { element: h("div", { class: "panel flush" }, problem, content), refresh };
 }
 

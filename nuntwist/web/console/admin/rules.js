@@ -191,13 +191,14 @@ function addSaveShortcut(area, saveButton) {
   });
 }
 
-/** The card with the editor. It follows the rules on the node, without touching typed text. */
+/** The card with the editor. It reports newer rules on the node, but loads them only on request,
+ * because the user may be editing a copy of the text elsewhere. */
 export class RulesCard {
   #context;
   #onChange;
   #editor = new Editor();
   #area = this.#editor.area;
-  /** The rules on which the text in the editor is based. */
+  /** The rules that the user has opened, loaded or saved. */
   #base = "";
   /** The rules on the node, as last read; empty if it has none. @type {string | undefined} */
   #stored;
@@ -207,7 +208,7 @@ export class RulesCard {
   #state = h("span");
   #newer = h("div", { class: "problem", role: "status" });
   #outcome = h("div", { class: "problem", role: "status", id: newId() });
-  #discard = button("Discard", () => this.#discardEdits(), { kind: "quiet" });
+  #discard = button("Discard", () => this.#loadStored(), { kind: "quiet" });
   #check = button("Check stored values", () => this.#showCheck());
 
   /** @param {Context} context @param {() => void} onChange is called when the stored rules change */
@@ -270,9 +271,8 @@ export class RulesCard {
       fill(this.#outcome, !stored && notice("info", NO_RULES));
       this.#onChange();
     }
-    const text = this.#area.value;
-    if (text === stored && !this.#area.disabled) this.#base = stored;
-    else if (text === this.#base) this.#take(stored);
+    if (this.#area.disabled) this.#take(stored);
+    else if (this.#area.value === stored) this.#base = stored;
     this.#showState();
   }
 
@@ -293,14 +293,22 @@ export class RulesCard {
     if (isEdited) drafts.set(database, { text, saved: this.#base });
     else drafts.delete(database);
     const atRest = stored ? badge("In force", "good") : badge("No rules");
-    update(this.#state, text === stored ? current(atRest) : badge("Edited", "warn"));
-    const warning = "Somebody has changed the rules since you opened them. Discard shows theirs.";
-    update(this.#newer, stored !== this.#base && notice("warn", warning));
+    const differing = badge(isEdited ? "Edited" : "Out of date", "warn");
+    update(this.#state, text === stored ? current(atRest) : differing);
+    update(this.#newer, stored !== this.#base && this.#newerNotice(isEdited));
     this.#discard.hidden = !isEdited;
     this.#check.hidden = !stored;
   }
 
-  async #discardEdits() {
+  /** @param {boolean} isEdited */
+  #newerNotice(isEdited) {
+    const warning = "Somebody has changed the rules since you opened them.";
+    if (isEdited) return notice("warn", `${warning} Discard shows theirs.`);
+    const load = button("Load the new rules", () => this.#loadStored());
+    return notice("warn", warning, h("div", { class: "row" }, load));
+  }
+
+  async #loadStored() {
     this.#take(this.#stored ?? this.#base);
     fill(this.#outcome, this.#stored === "" && notice("info", NO_RULES));
     this.#showState();

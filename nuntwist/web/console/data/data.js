@@ -1,7 +1,7 @@
 // The Data view: the tree of prefixes, and a live table to page through the keys. Its state is in
 // the URL: `prefix`, `where`, `order`, `reverse`, the cursor `after`, and the `key` being edited.
 
-import { fill, h, icon } from "../ui/dom.js";
+import { fill, h, icon, update } from "../ui/dom.js";
 import { Editor } from "./editor.js";
 import { exportKeys } from "./export.js";
 import { filterOf } from "./filter.js";
@@ -62,7 +62,9 @@ class Data {
     { icon: "back", isRepeatable: true },
   );
   #next = button("Next", () => this.#goToNext(), { icon: "forward", isRepeatable: true });
-  #remove = button("Remove all", () => this.#removeKeys(), { icon: "trash" });
+  // These are two buttons, because a client can end the selection by removing its keys.
+  #removeSelected = button("", () => removeKeys(this.#context, this.#table?.selected ?? []));
+  #removeAll = button("Remove all", () => this.#removeAllKeys(), { icon: "trash" });
 
   /** @param {Context} context */
   constructor(context) {
@@ -94,11 +96,14 @@ class Data {
       "div",
       { class: "footer" },
       this.#summary,
-      this.#remove,
+      this.#removeSelected,
+      this.#removeAll,
       this.#back,
       this.#next,
     );
-    this.#next.classList.add("trailing");
+    this.#back.classList.add("paging");
+    this.#next.classList.add("paging", "trailing");
+    this.#removeSelected.classList.add("selection");
     const { session, database, link } = context;
     const hasRules = session.databases.find(({ name }) => name === database)?.has_rules;
     const check = link("access", { check: "values" });
@@ -170,10 +175,7 @@ class Data {
     };
   }
 
-  async #removeKeys() {
-    const keys = this.#table?.selected ?? [];
-    const selected = [...(this.#page?.entries ?? [])].filter(([key]) => keys.includes(key));
-    if (keys.length) return removeKeys(this.#context, selected);
+  async #removeAllKeys() {
     const { prefix, where } = this.#place;
     // Stop the live updates during the removal, because redrawing the table after each transaction
     // would take longer than the removal itself.
@@ -215,7 +217,8 @@ class Data {
     const waiting = order || where ? "Sorting… This takes some seconds for many keys." : "Loading…";
     fill(this.#summary, waiting);
     this.#table = undefined;
-    this.#remove.hidden = true;
+    this.#removeSelected.hidden = true;
+    this.#removeAll.hidden = true;
     /** @param {Page} page */
     const onPage = (page) => {
       this.#page = page;
@@ -235,7 +238,8 @@ class Data {
       this.#body.ariaBusy = null;
       this.#next.disabled = true;
       this.#back.disabled = true;
-      this.#remove.hidden = true;
+      this.#removeSelected.hidden = true;
+      this.#removeAll.hidden = true;
       const again = button("Try again", () => this.#load());
       fill(this.#body, empty("alert", "These keys cannot be shown", explain(error), again));
       fill(this.#summary);
@@ -307,12 +311,12 @@ class Data {
       : `${number(skipped + 1)}–${number(last)}`;
     const isAll = !entries.size || entries.size === this.#total;
     fill(this.#summary, !isAll && `${range} of `, counted(this.#total, "key"));
-    const selected = this.#table?.selected.length;
-    const label = selected ? `Remove ${number(selected)} selected` : "Remove all";
+    const selected = this.#table?.selected.length ?? 0;
     // Replace the button's content only if the label changes, because a click is lost if that
     // happens while the mouse button is down.
-    if (this.#remove.textContent !== label) fill(this.#remove, icon("trash"), label);
-    this.#remove.hidden = !this.#total;
+    update(this.#removeSelected, icon("trash"), `Remove ${number(selected)} selected`);
+    this.#removeSelected.hidden = !selected;
+    this.#removeAll.hidden = !this.#total;
     this.#back.disabled = !this.#place.after;
     this.#next.disabled = !more || isAll;
   }

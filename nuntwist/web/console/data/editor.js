@@ -1,9 +1,10 @@
 // The panel that adds, edits or removes one key.
 //
 // It reads and writes JSON text over REST, so long numbers are not rounded. Each write is
-// conditional on the version that the user has seen.
+// conditional on the version that the user has opened, until they acknowledge a newer one: by
+// loading it, or by choosing to overwrite it.
 
-import { change } from "../changes.js";
+import { change, isUnknown } from "../changes.js";
 import { fill, h, update } from "../ui/dom.js";
 import { indented } from "../ui/json.js";
 import { moment } from "../ui/time.js";
@@ -32,6 +33,11 @@ import { ValueBox } from "./value-box.js";
 
 /** The minimum interval between two reads of a key that keeps changing. */
 const REREAD_MS = 250;
+const NO_TTL = "It has no TTL now.";
+const CHANGED_AGAIN =
+  "Nothing was written, because the key has changed again. Look at the new value first";
+const LIFETIME_ENDED =
+  "Nothing was written, because the key had a lifetime, which has ended with it. Choose a TTL";
 
 /** Describe when a key expires; returns an empty text if it is permanent.
  * @param {Context} context @param {string} key */
@@ -42,13 +48,21 @@ async function expiryOf({ db }, key) {
 }
 
 export class Editor {
-  /** The entry on which the text in the box is based; undefined before the first read.
+  /** The entry that the user has opened or acknowledged; undefined before the first read.
    * @type {Entry | undefined} */
   #base;
-  /** The key's newer value, if somebody else changed it during the edit and a warning is shown.
+  /** The key's latest entry, while a warning says that it differs from the base.
    * @type {Entry | undefined} */
   #newer;
+  /** The version that the warning offers to overwrite. It does not follow further changes, which
+   * the user may have missed. @type {string | undefined} */
+  #offered;
+  /** Whether the key has had a TTL, or was ephemeral, since its value was loaded. */
+  #hadLifetime = false;
+  /** Whether a write of this editor got no response, so that a change may be its own. */
+  #mayHaveWritten = false;
   #newerValue = output("The new value");
+  #newerExpiry = h("p");
   #context;
   #key;
   #life = new AbortController();
@@ -85,9 +99,10 @@ export class Editor {
     fill(
       this.#fields,
       field("Key", this.#name),
-      this.#notice,
       this.#file.element,
       this.#box.element,
+      // The notice is below the value, so that it does not move the text that is being edited.
+      this.#notice,
       h("div", { class: "pair" }, field("TTL", this.#ttl), this.#secondsField, this.#expiry),
     );
     this.#form = form(
@@ -178,55 +193,83 @@ export class Editor {
     this.#file.show(this.#context.db, key, entry && JSON.parse(entry.json));
   }
 
-  /** Show what the node has now, without touching what the user has typed. @param {Entry} entry */
+  /** Show how the node's entry differs from the base, without touching the text.
+   * @param {Entry} entry */
   #compare(entry) {
-    const isFirst = this.#base === undefined;
-    fill(this.#expiry, entry && (entry.expiry || "It has no TTL now."));
-    if (isFirst || (entry && !this.#box.isChanged && entry.version !== this.#base?.version)) {
+    this.#hadLifetime ||= !!entry?.expiry;
+    if (this.#base === undefined) {
       this.#take(entry);
-      if (!entry) this.#showNotice(notice("info", "There is no such key. Saving creates it."));
-      if (isFirst) this.#box.focus();
-    } else if (entry?.version === this.#base?.version) this.#showNotice();
-    else if (entry && this.#box.has(entry.json)) {
-      // A save whose outcome was unknown has probably been stored.
+      this.#box.focus();
+    } else if (entry?.version === this.#base?.version) this.#showBase();
+    else if (entry && this.#mayHaveWritten && this.#box.has(entry.json)) {
       this.#take(entry);
       this.#showNotice(notice("good", "The key now has the value that you typed."));
     } else this.#warn(entry);
   }
 
-  /** Replace the notice above the value. @param {HTMLElement} [element] */
+  /** Replace the notice below the value. @param {HTMLElement} [element] */
   #showNotice(element) {
     this.#newer = undefined;
     fill(this.#notice, element);
   }
 
+  /** Describe the base, which is what the node has. */
+  #showBase() {
+    const base = this.#base;
+    this.#offered = undefined;
+    fill(this.#expiry, base && (base.expiry || NO_TTL));
+    if (base) this.#showNotice();
+    else this.#showNotice(notice("info", "There is no such key. Saving creates it."));
+  }
+
   /** Let the user decide between their text and a newer entry. @param {Entry} entry */
   #warn(entry) {
+    fill(this.#expiry);
     update(this.#newerValue, entry && indented(entry.json));
-    this.#newerValue.hidden = !entry;
+    update(this.#newerExpiry, entry && (entry.expiry || NO_TTL));
     // If the key changes again, keep the existing warning, because a button that is constantly
     // replaced cannot be clicked.
     if (this.#newer === undefined || !this.#newer !== !entry) {
-      const load = button("Load the new value", () => this.#take(this.#newer ?? null));
-      const overwrite = button(entry ? "Overwrite with mine" : "Create it again", () => {
-        if (this.#form.ariaBusy) return;
-        this.#base = this.#newer;
-        this.#form.requestSubmit();
-      });
-      const what = entry ? "has changed" : "was removed or has expired";
-      const title = h("strong", {}, `This key ${what} since you opened it.`);
-      const choices = h("div", { class: "row" }, entry && load, overwrite);
-      this.#showNotice(notice("warn", title, this.#newerValue, choices));
+      this.#showNotice(entry ? this.#changeWarning() : this.#removalWarning());
     }
     this.#newer = entry;
+    this.#offered ??= entry?.version;
   }
 
-  /** @param {Entry} entry */
+  #changeWarning() {
+    const title = h("strong", {}, "This key has changed since you opened it.");
+    const load = button("Load the new value", () => this.#take(this.#newer ?? null));
+    const overwrite = button("Overwrite with mine", () => this.#overwrite());
+    const choices = h("div", { class: "row" }, load, overwrite);
+    return notice("warn", title, this.#newerExpiry, this.#newerValue, choices);
+  }
+
+  #removalWarning() {
+    const title = h("strong", {}, "This key was removed or has expired since you opened it.");
+    const create = button("Create it again", () => this.#overwrite());
+    return notice("warn", title, h("div", { class: "row" }, create));
+  }
+
+  /** Acknowledge the entry of the warning, and save over it. */
+  #overwrite() {
+    if (this.#form.ariaBusy) return;
+    const newer = this.#newer;
+    if (newer && newer.version !== this.#offered) {
+      this.#offered = newer.version;
+      return showError(this.#form, new Error(CHANGED_AGAIN));
+    }
+    this.#base = newer;
+    this.#form.requestSubmit();
+  }
+
+  /** Make an entry the base, and show its value. @param {Entry} entry */
   #take(entry) {
     this.#base = entry;
+    this.#hadLifetime = !!entry?.expiry;
+    this.#mayHaveWritten = false;
     this.#box.set(entry?.json ?? "{}");
     this.#box.element.inert = false;
-    this.#showNotice();
+    if (this.#key) this.#showBase();
     showError(this.#form);
   }
 
@@ -241,14 +284,19 @@ export class Editor {
       this.#writing = sent.then(() => this.#panel.close());
       await this.#writing;
     } catch (/** @type {any} */ error) {
+      this.#mayHaveWritten ||= isUnknown(error);
       if (error.kind !== "conflict") throw error;
-      const why = this.#key ? "the key has changed meanwhile" : "this key exists already";
+      const why = this.#key ? "the key has changed since you opened it" : "this key exists already";
       throw new Error(`Nothing was ${method === "set" ? "written" : "removed"}, because ${why}`);
     }
   }
 
   async #save() {
     if (this.#base === undefined) throw new Error("The key has not been read yet");
+    if (!this.#base && this.#hadLifetime && this.#ttl.value === "keep") {
+      this.#ttl.focus();
+      throw new Error(LIFETIME_ENDED);
+    }
     const condition = this.#base ? { if_version: this.#base.version } : { if_exists: false };
     const ttl = {
       keep: { keep_ttl: true },
@@ -259,8 +307,7 @@ export class Editor {
   }
 
   async #remove() {
-    // The editor follows the key behind the dialog, where the user does not see it change.
-    const seen = this.#newer === undefined ? this.#base : this.#newer;
+    const seen = this.#base;
     if (!seen) return showError(this.#form, new Error("There is no value to remove"));
     const text = [h("code", {}, this.#key), " and its value are removed. This cannot be undone."];
     if (!(await confirm("Remove this key?", text, "Remove key"))) return;

@@ -1,10 +1,15 @@
 // The table of keys. If most values are objects with the same fields, each field gets a column.
 
-import { arrange, fill, h, icon } from "../ui/dom.js";
+import { arrange, fill, h, icon, update } from "../ui/dom.js";
 import { dated, preview } from "../ui/json.js";
-import { clipped } from "../ui/ui.js";
+import { badge, clipped } from "../ui/ui.js";
 
 /** @import { Page } from "./paging.js" */
+/** A key with the value that its row showed when it was ticked. The table sets `isOutdated` when
+ * the key is written after that, even with the same value.
+ * @typedef {{key: string, value: any, isOutdated: boolean}} Tick */
+/** @typedef {{key: string, value?: any, row: HTMLTableRowElement, box: HTMLInputElement,
+ *   mark: HTMLElement, tick?: Tick, timer?: number}} Row */
 
 const MAX_COLUMNS = 6;
 /** How long a changed row stays highlighted. */
@@ -40,7 +45,7 @@ export class KeyTable {
   /** The fields that have a column. @type {string[]} */
   fields = [];
   #options;
-  /** @type {Map<string, {row: HTMLTableRowElement, box: HTMLInputElement, timer?: number}>} */
+  /** @type {Map<string, Row>} */
   #rows = new Map();
   #all = h("input", {
     type: "checkbox",
@@ -59,12 +64,19 @@ export class KeyTable {
     this.#setColumns([]);
   }
 
-  /** The selected keys. A key that leaves the table is no longer selected. */
+  /** The ticks of the selected keys. A key that leaves the table is no longer selected. */
   get selected() {
-    return [...this.#rows].filter(([, { box }]) => box.checked).map(([key]) => key);
+    return [...this.#rows.values()].flatMap(({ tick }) => tick ?? []);
   }
 
+  /** Give each newly checked row a tick, drop those of unchecked rows, and show the result. */
   #showSelection() {
+    for (const shown of this.#rows.values()) {
+      const { key, value, box, mark } = shown;
+      if (box.checked) shown.tick ??= { key, value, isOutdated: false };
+      else shown.tick = undefined;
+      update(mark, shown.tick?.isOutdated && badge("Changed", "warn"));
+    }
     const { length } = this.selected;
     this.#all.checked = length === this.#rows.size;
     this.#all.indeterminate = length > 0 && !this.#all.checked;
@@ -107,6 +119,8 @@ export class KeyTable {
       const shown = known ?? this.#row(key);
       const { row } = shown;
       this.#rows.set(key, shown);
+      shown.value = value;
+      if (shown.tick && changed.has(key)) shown.tick.isOutdated = true;
       if (known && columnsFit && !changed.has(key)) return row;
       arrange(row, [row.cells[0], ...this.#cells(value)]);
       if (changed.has(key)) {
@@ -120,8 +134,7 @@ export class KeyTable {
     this.#showSelection();
   }
 
-  /** @param {string} key
-   * @returns {{row: HTMLTableRowElement, box: HTMLInputElement, timer?: number}} */
+  /** @param {string} key @returns {Row} */
   #row(key) {
     const { prefix, hrefOf } = this.#options;
     // Omit the selected prefix from the displayed key, but only up to its last slash, so that no
@@ -137,8 +150,10 @@ export class KeyTable {
       link.focus();
       link.click();
     };
-    const cell = h("td", {}, h("label", { class: "select" }, box), link);
-    return { row: h("tr", { onclick }, cell), box };
+    const mark = h("span", { title: "This key has changed since you ticked it." });
+    const named = h("div", { class: "named" }, link, mark);
+    const cell = h("td", {}, h("label", { class: "select" }, box), named);
+    return { key, row: h("tr", { onclick }, cell), box, mark };
   }
 
   /** @param {any} value */

@@ -1,7 +1,7 @@
 // Removes the selected keys, or all keys of a pattern, after saying how many there are. A key that
-// is written after that is not removed.
+// is written after it was ticked or counted is not removed.
 
-import { change, changedMeanwhile, read } from "../changes.js";
+import { change, conflict, read } from "../changes.js";
 import { fill, h } from "../ui/dom.js";
 import { filterOf } from "./filter.js";
 import { within } from "./paging.js";
@@ -20,6 +20,7 @@ import {
 
 /** @import { Child } from "../ui/dom.js" */
 /** @import { Context } from "../views.js" */
+/** @import { Tick } from "./key-table.js" */
 /** @typedef {{key: string, version: string}} Entry */
 /** A function that removes one batch of keys, and reports whether more remain. `kept` counts the
  * keys that it has skipped because they are newer than the confirmation.
@@ -106,26 +107,43 @@ function askAndRemove(context, total, details, step) {
   return new Promise((resolve) => box.addEventListener("close", resolve));
 }
 
-/** Remove the given keys in one transaction, after asking for confirmation.
- * @param {Context} context @param {[key: string, value: any][]} shown as the table shows them */
-export async function removeKeys(context, shown) {
+/** Make the error for a key that has changed since it was ticked.
+ * @param {string} key names it */
+const changedSinceTick = (key) =>
+  conflict(
+    `Nothing was removed, because ${key} has changed since you ticked it. ` +
+      "Untick its row, and tick it again if you still want to remove it",
+  );
+
+/** Throw if the table has seen a change of a ticked key. @param {Tick[]} ticks */
+function refuseOutdated(ticks) {
+  const outdated = ticks.find(({ isOutdated }) => isOutdated);
+  if (outdated) throw changedSinceTick(outdated.key);
+}
+
+/** Remove the ticked keys in one transaction, after asking for confirmation.
+ * @param {Context} context @param {Tick[]} ticks */
+export async function removeKeys(context, ticks) {
+  refuseOutdated(ticks);
   // The table has no versions, and may be out of date.
-  /** @param {[string, any]} row @returns {Promise<Entry>} */
-  const entryOf = async ([key, value]) => {
+  /** @param {Tick} tick @returns {Promise<Entry>} */
+  const entryOf = async ({ key, value }) => {
     const stored = await read((signal) => context.db.request("get", { key }, { signal }));
     const hasChanged = JSON.stringify(stored.value) !== JSON.stringify(value);
-    if (stored.version && hasChanged) throw changedMeanwhile("one of these keys");
+    if (stored.version && hasChanged) throw changedSinceTick(key);
     return { key, version: stored.version };
   };
-  const entries = (await Promise.all(shown.map(entryOf))).filter(({ version }) => version);
+  const entries = (await Promise.all(ticks.map(entryOf))).filter(({ version }) => version);
   if (!entries.length) return toast(NONE_LEFT);
   const names = entries.slice(0, MAX_NAMED).map(({ key }) => clipped(key));
   const others = entries.length > MAX_NAMED && `and ${number(entries.length - MAX_NAMED)} more`;
   askAndRemove(context, entries.length, [h("div", {}, names, others)], async () => {
+    // A write of the same value may have reached the table only after the versions were read.
+    refuseOutdated(ticks);
     if (await removeUnchanged(context, entries)) {
       return { removed: entries.length, kept: 0, more: false };
     }
-    throw changedMeanwhile("one of these keys");
+    throw changedSinceTick("one of these keys");
   });
 }
 

@@ -3,7 +3,7 @@
 import { fill, h, icon, REORDERING } from "../ui/dom.js";
 import { coloured, faultOf, indented, isJson, timesIn } from "../ui/json.js";
 import { button, newId, size } from "../ui/ui.js";
-import { hasUnsaved, markUnsaved } from "../ui/unsaved.js";
+import { markUnsaved } from "../ui/unsaved.js";
 
 /** Text with more characters than this gets no syntax highlighting, because typing in it would be
  * slow. */
@@ -46,11 +46,6 @@ export class ValueBox {
     this.#verdict,
     this.#times,
   );
-
-  /** Whether the user has changed the value since `set`. */
-  get isChanged() {
-    return hasUnsaved(this.element);
-  }
 
   /** Whether the box has a value, apart from white space. @param {string} json its JSON text */
   has(json) {
