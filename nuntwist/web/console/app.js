@@ -9,6 +9,7 @@ import { brand, signIn } from "./sign-in.js";
 import {
   button,
   confirmDiscard,
+  confirmLoss,
   empty,
   explain,
   heading,
@@ -84,10 +85,14 @@ class Shell {
       onEnd(reason);
     };
     const signOut = async () => {
-      const rules = drafts.size
-        ? `Your changes to the rules of ${[...drafts.keys()].join(", ")}`
-        : undefined;
-      if ((rules || hasUnsaved(document.body)) && !(await confirmDiscard(rules))) return;
+      const lost = [
+        ...[...drafts.keys()].map((name) => `your changes to the rules of ${name}`),
+        ...session.unsavedTokens.map((name) => `the token of ${name}`),
+        ...(hasUnsaved(document.body) ? ["what you have typed"] : []),
+      ];
+      const list = new Intl.ListFormat("en").format(lost);
+      const subject = list.replace(/^./, (letter) => letter.toUpperCase());
+      if (subject && !(await confirmLoss(subject))) return;
       drafts.clear();
       end();
     };
@@ -125,6 +130,9 @@ class Shell {
       this.#showStatus();
     };
     addEventListener("hashchange", (event) => this.#navigate(event.oldURL), { signal });
+    /** @param {Event} event */
+    const guardTokens = (event) => session.unsavedTokens.length && event.preventDefault();
+    addEventListener("beforeunload", guardTokens, { signal });
     this.#route();
     this.#showStatus();
     repeat(REFRESH_MS, signal, () => this.#refresh());
@@ -143,13 +151,13 @@ class Shell {
     this.#showStatus();
   }
 
-  /** Show the view of a new URL, unless the user wants to keep typed text.
+  /** Show the view of a new URL, unless the user wants to keep unsaved text.
    * @param {string} former the URL before the change */
   async #navigate(former) {
     if (this.#isAsking) return;
     if (hasUnsaved(document.body)) {
       this.#isAsking = true;
-      const mayLeave = await confirmDiscard();
+      const mayLeave = await confirmDiscard(document.body);
       this.#isAsking = false;
       if (this.#life.signal.aborted) return;
       if (!mayLeave) {

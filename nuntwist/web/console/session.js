@@ -5,6 +5,9 @@ import { connect, NuntwistError } from "../nuntwist.js";
 /** @import { Database } from "../nuntwist.js" */
 /** @typedef {{name: string, strategy: string, keys: number, sessions: number, has_rules: boolean,
  *   is_linked: boolean}} DatabaseInfo */
+/** A token that this session has made, and the version under which the node has stored it. Without
+ * a `user`, it is the database's own. `isUnsaved` says that the operator has yet to copy it.
+ * @typedef {{user?: string, token: string, version: string, isUnsaved: boolean}} KnownLogin */
 
 /** The address of the node, with a final slash. A proxy may have added a prefix to it. */
 export const NODE_URL = new URL("..", import.meta.url).href;
@@ -32,9 +35,9 @@ class AdminSocket extends WebSocket {
 export class Session {
   /** The databases of the node, as of the last `refresh`. @type {DatabaseInfo[]} */
   databases = [];
-  /** The database tokens generated in this session, by database name.
-   * @type {Map<string, string>} */
-  tokens = new Map();
+  /** The logins for the examples of Connect, by database name.
+   * @type {Map<string, KnownLogin>} */
+  logins = new Map();
   /** The nodes of the replica set, and why this one is not current, as of the last `refresh`.
    * @type {Pick<import("./admin/node.js").SetState, "replicas" | "not_serving">} */
   replicaSet = { replicas: [], not_serving: null };
@@ -66,6 +69,11 @@ export class Session {
     return db;
   }
 
+  /** The databases whose tokens would be lost with this session. */
+  get unsavedTokens() {
+    return [...this.logins].filter(([, { isUnsaved }]) => isUnsaved).map(([database]) => database);
+  }
+
   /** Whether a database existed at the last `refresh`. @param {string} database */
   has(database) {
     return this.databases.some(({ name }) => name === database);
@@ -80,7 +88,7 @@ export class Session {
     const former = this.databases;
     this.databases = databases;
     this.replicaSet = JSON.parse(state.slice(state.indexOf("{")));
-    for (const { name } of former) if (!this.has(name)) this.tokens.delete(name);
+    for (const { name } of former) if (!this.has(name)) this.logins.delete(name);
     this.onrefresh();
   }
 

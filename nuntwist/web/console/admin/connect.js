@@ -1,15 +1,17 @@
 // The Connect view: example code for JavaScript, Python and curl.
 
-import { fill, h } from "../ui/dom.js";
+import { arrange, fill, h } from "../ui/dom.js";
 import { backEndSample, NOTES, USER, visitorSample } from "./samples.js";
 import { newToken, NODE_URL } from "../session.js";
-import { createUser } from "./tokens.js";
-import { button, card, copyButton, heading, notice } from "../ui/ui.js";
+import { createUser, currentLogin, rememberLogin, showToken, tokenRow } from "./tokens.js";
+import { button, card, copyButton, heading, notice, repeat } from "../ui/ui.js";
 
 /** @import { Sample } from "./samples.js" */
+/** @import { KnownLogin } from "../session.js" */
 /** @import { Context } from "../views.js" */
 /** @typedef {{user?: string, token: string}} Login */
 
+const REFRESH_MS = 3_000;
 const URL_OF_NODE = NODE_URL.slice(0, -1);
 
 /** Format a value as a JavaScript or Python literal. `<` is escaped, because `</script>` in a
@@ -104,26 +106,34 @@ function backEnds(database, { written, valueOf }, login) {
   ];
 }
 
-/** Show the token of a database that was just created. @param {string} token */
-const tokenNotice = (token) =>
-  notice(
+/** Show the token of a database. @param {KnownLogin} login */
+function tokenNotice(login) {
+  const { row } = tokenRow(login.token, () => {
+    login.isUnsaved = false;
+  });
+  return notice(
     "good",
     h("strong", {}, "The database is ready. Save its token now."),
     h("p", {}, "The node keeps only a hash of it, and cannot show it again."),
-    h(
-      "div",
-      { class: "row" },
-      h("code", { class: "token" }, token),
-      copyButton("Copy the token", token),
-    ),
+    row,
   );
+}
 
-/** Create a user who may use only the keys of the examples.
- * @param {Context} context @param {string} prefix @returns {Promise<Login>} */
-async function createLogin({ db }, prefix) {
+/** Say that the examples have a user of their own.
+ * @param {Context} context @param {string} user */
+function userNotice({ link }, user) {
+  const users = h("a", { href: link("access", { tab: "users" }) }, "Users and tokens");
+  const text = `The examples log in as ${user}, who may use only their keys. `;
+  return notice("good", text, "Remove that user under ", users, " when you are done.");
+}
+
+/** Create and remember a user who may use only the keys of the examples.
+ * @param {Context} context @param {string} prefix */
+async function createLogin(context, prefix) {
   const user = `hello-${newToken().slice(0, 8)}`;
-  const token = await createUser(db, user, `rwl ${prefix}*`);
-  return { user, token };
+  const token = await createUser(context.db, user, `rwl ${prefix}*`);
+  const isRemembered = await rememberLogin(context, { user, token, isUnsaved: false });
+  if (!isRemembered) showToken(user, token);
 }
 
 /** @type {import("../views.js").View} */
@@ -134,7 +144,6 @@ export const connectView = {
   needsDatabase: true,
   async show(context) {
     const { root, session, database, db, link, signal } = context;
-    const known = session.tokens.get(database);
     const data = h("a", { class: "button", href: link("data") }, "Show the data");
     const title = heading(
       "Connect",
@@ -142,27 +151,36 @@ export const connectView = {
       data,
     );
     root.classList.add("narrow");
-    fill(root, title, known && tokenNotice(known));
+    fill(root, title);
+    let known = await currentLogin(context);
+    /** @param {KnownLogin} login */
+    const noticeOf = (login) => (login.user ? userNotice(context, login.user) : tokenNotice(login));
+    let remark = known && noticeOf(known);
+    fill(root, title, remark);
     const { text: rules } = await db.request("get_rules", {}, { signal });
     const visitor = rules ? await visitorSample(context, rules) : undefined;
     const backEnd = visitor ? await backEndSample(context, visitor) : NOTES;
-    /** @param {Login} login @param {HTMLElement} remark */
-    const draw = (login, remark) =>
-      fill(
-        root,
-        title,
-        remark,
-        visitor ? page(database, visitor) : page(database, backEnd, login),
-        backEnds(database, backEnd, login),
-      );
-    if (known) return void draw({ token: known }, tokenNotice(known));
     const create = button("Create a user for the examples", async () => {
-      const login = await createLogin(context, backEnd.written);
-      const users = h("a", { href: link("access", { tab: "users" }) }, "Users and tokens");
-      const text = `The examples log in as ${login.user}, who may use only ${backEnd.written}*. `;
-      draw(login, notice("good", text, "Remove that user under ", users, " when you are done."));
+      await createLogin(context, backEnd.written);
+      draw();
     });
     const text = "The node cannot show the token of the database. Put it in place of TOKEN, or:";
-    draw({ token: "TOKEN" }, notice("info", text, h("div", { class: "row" }, create)));
+    const offer = notice("info", text, h("div", { class: "row" }, create));
+    const draw = () => {
+      const latest = session.logins.get(database);
+      // Keep the notice of the same login, because the user may be selecting its token.
+      if (latest !== known) remark = latest && noticeOf(latest);
+      known = latest;
+      const { user, token = "TOKEN" } = known ?? {};
+      const login = user ? { user, token } : { token };
+      const script = visitor ? page(database, visitor) : page(database, backEnd, login);
+      arrange(root, [title, remark ?? offer, script, ...backEnds(database, backEnd, login)]);
+    };
+    draw();
+    repeat(REFRESH_MS, signal, async () => {
+      // The banner of the console reports a node that does not respond.
+      const login = await currentLogin(context).catch(() => known);
+      if (login !== known) draw();
+    });
   },
 };

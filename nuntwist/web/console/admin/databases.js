@@ -3,7 +3,7 @@
 import { requestChange } from "../changes.js";
 import { fill, h } from "../ui/dom.js";
 import { order, panel, withId } from "./panels.js";
-import { issueToken } from "./tokens.js";
+import { issueToken, rememberLogin, showToken } from "./tokens.js";
 import {
   badge,
   button,
@@ -50,15 +50,16 @@ function creation({ session, link }) {
     const token = await issueToken(database, (token) =>
       order(session.admin, ["create-db", database, token]),
     );
-    session.tokens.set(database, token);
+    const db = session.connect(database);
+    const isRemembered = await rememberLogin({ session, database, db }, { token, isUnsaved: true });
     if (withRules.checked) {
-      const db = session.connect(database);
       // The token is shown only once, so a failure here must not prevent the user from seeing it.
       await requestChange(db, "set_rules", { text: STARTER_RULES }).catch((error) =>
         toast(`Check the rules under Access. ${explain(error)}`, "bad"),
       );
-      db.close();
     }
+    db.close();
+    if (!isRemembered) return showToken(database, token);
     await session.refresh().catch(() => {});
     location.hash = link("connect", { db: database });
   };

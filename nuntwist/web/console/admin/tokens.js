@@ -3,26 +3,36 @@
 import { isUnknown, read, requestChange } from "../changes.js";
 import { newToken } from "../session.js";
 import { h } from "../ui/dom.js";
+import { markUnsaved } from "../ui/unsaved.js";
 import { button, copyButton, dialog, notice } from "../ui/ui.js";
 import { ask, order } from "./panels.js";
 
 /** @import { Database } from "../../nuntwist.js" */
+/** @import { KnownLogin } from "../session.js" */
+/** @import { Context } from "../views.js" */
 
 export const USER_PREFIX = "$$user_";
 const TOKEN_KEY = "$$token";
 
-/** Open a dialog with a token.
- * @param {string} owner @param {string} token @param {string} [doubt] why it may not be valid */
+/** Show a token, with a button that copies it.
+ * @param {string} token @param {() => void} onCopied is also called after Ctrl+C */
+export function tokenRow(token, onCopied) {
+  const code = h("code", { class: "token", oncopy: onCopied }, token);
+  const row = h("div", { class: "row" }, code, copyButton("Copy the token", token, onCopied));
+  return { row, code };
+}
+
+/** Open a dialog with a token. It counts as unsaved until the user copies it or presses Done.
+ * @param {string} owner @param {string} token
+ * @param {string} [doubt] why it may not be valid */
 export function showToken(owner, token, doubt) {
   const advice = "Copy it now. The node keeps only its hash, so it cannot be shown again.";
+  const { row, code } = tokenRow(token, () => markUnsaved(code, false));
+  code.classList.add("grow");
+  markUnsaved(code, true);
   const box = dialog(
     `The token of ${owner}`,
-    h(
-      "div",
-      { class: "row" },
-      h("code", { class: "token grow" }, token),
-      copyButton("Copy the token", token),
-    ),
+    row,
     notice("warn", doubt && h("p", { class: "strong" }, doubt), advice),
     h(
       "div",
@@ -30,6 +40,28 @@ export function showToken(owner, token, doubt) {
       button("Done", () => box.close(), { kind: "primary" }),
     ),
   );
+}
+
+/** Keep a token that was just stored, for the examples of Connect. Returns false if its version
+ * cannot be read, because the console could then not tell when it is replaced.
+ * @param {Pick<Context, "session" | "database" | "db">} context
+ * @param {Omit<KnownLogin, "version">} login */
+export async function rememberLogin({ session, database, db }, login) {
+  const reading = read((signal) => readVersion(db, login.user ?? null, signal));
+  const version = await reading.catch(() => null);
+  if (version) session.logins.set(database, { ...login, version });
+  return !!version;
+}
+
+/** Return the remembered login of a database, unless its token has been replaced or removed.
+ * @param {Context} context */
+export async function currentLogin({ session, database, db, signal }) {
+  const login = session.logins.get(database);
+  if (!login) return undefined;
+  const version = await readVersion(db, login.user ?? null, signal);
+  const isReplaced = version !== login.version && session.logins.get(database) === login;
+  if (isReplaced) session.logins.delete(database);
+  return session.logins.get(database);
 }
 
 /** Store a new token, and return it. If the outcome is unknown, the token may be in force, so it is
@@ -47,13 +79,21 @@ export async function issueToken(owner, store) {
   return token;
 }
 
+/** Read the version of a token; null if there is none.
+ * @param {Database} db @param {string | null} name a user, or null for the database's own token
+ * @param {AbortSignal} signal @returns {Promise<string | null>} */
+async function readVersion(db, name, signal) {
+  const key = name === null ? TOKEN_KEY : USER_PREFIX + name;
+  const { version = null } = await db.request("get", { key }, { signal });
+  return version;
+}
+
 /** Read the version of a token, and its permission list. Each is null if there is none.
  * @param {Database} db @param {string | null} name a user, or null for the database's own token
  * @param {AbortSignal} signal @returns {Promise<{version: string | null, list: string | null}>} */
 export async function readAccess(db, name, signal) {
-  const key = name === null ? TOKEN_KEY : USER_PREFIX + name;
-  const [{ version = null }, list] = await Promise.all([
-    db.request("get", { key }, { signal }),
+  const [version, list] = await Promise.all([
+    readVersion(db, name, signal),
     ask(db, ["get-permissions", name ?? "all"], signal),
   ]);
   return { version, list: list === "<Empty>" ? null : list };

@@ -7,6 +7,7 @@ import {
   createUser,
   issueToken,
   readAccess,
+  rememberLogin,
   setPermissions,
   showToken,
   USER_PREFIX,
@@ -84,7 +85,7 @@ function editPermissions(users, holder) {
 
 /** @param {Users} users @param {Holder} holder */
 function replaceToken(users, holder) {
-  const { db, session, database } = users;
+  const { db, database } = users;
   const { name } = holder;
   const closes = h("input", { type: "checkbox" });
   const submit = async () => {
@@ -92,9 +93,9 @@ function replaceToken(users, holder) {
     const token = await changeUser(users, holder, () =>
       issueToken(name ?? database, (token) => order(db, [...words, token])),
     );
-    if (!name) session.tokens.set(database, token);
     box.close();
     showToken(name ?? database, token);
+    if (!name) await rememberLogin(users, { token, isUnsaved: false });
   };
   const anonymous = name ? "" : " Anonymous visitors keep their ids.";
   const box = dialog(

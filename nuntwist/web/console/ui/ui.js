@@ -243,10 +243,10 @@ export const empty = (name, title, text, ...actions) =>
     h("div", { class: "row" }, actions),
   );
 
-/** Close a dialog, unless it has typed text that the user wants to keep.
+/** Close a dialog, unless it has unsaved text that the user wants to keep.
  * @param {HTMLDialogElement} box */
 export async function dismiss(box) {
-  if (!hasUnsaved(box) || (await confirmDiscard())) box.close();
+  if (!hasUnsaved(box) || (await confirmDiscard(box))) box.close();
 }
 
 /** Open a modal dialog. It leaves the document when it closes.
@@ -296,8 +296,17 @@ export function confirm(title, text, verb, details) {
   );
 }
 
-/** Ask before typed text is lost; returns whether the user agreed. @param {string} [what] */
-export const confirmDiscard = (what = "What you have typed") =>
+/** Ask before the unsaved text inside an element is lost; returns whether the user agreed.
+ * @param {Element} element */
+export function confirmDiscard(element) {
+  if (element.querySelector(".token[data-unsaved]")) {
+    return confirm("Discard the new token?", "It cannot be shown again.", "Discard");
+  }
+  return confirmLoss("What you have typed");
+}
+
+/** Ask before something is lost; returns whether the user agreed. @param {string} what */
+export const confirmLoss = (what) =>
   confirm("Discard your changes?", `${what} will be lost.`, "Discard");
 
 /** Make a box that shows a text in full, and scrolls if it is long.
@@ -305,13 +314,15 @@ export const confirmDiscard = (what = "What you have typed") =>
 export const output = (label, ...children) =>
   h("pre", { class: "output", tabindex: 0, role: "group", "aria-label": label }, ...children);
 
-/** Make a button that copies a text. @param {string} label @param {string} text */
-export const copyButton = (label, text) =>
+/** Make a button that copies a text. @param {string} label @param {string} text
+ * @param {() => void} [onCopied] */
+export const copyButton = (label, text, onCopied) =>
   button(
     label,
     async () => {
       if (!navigator.clipboard) throw new Error("The browser copies only on HTTPS or localhost");
       await navigator.clipboard.writeText(text);
+      onCopied?.();
       toast("Copied.");
     },
     { icon: "copy", kind: "quiet", hideLabel: true },

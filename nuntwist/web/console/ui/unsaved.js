@@ -1,4 +1,5 @@
-// Tracks the text that the user has typed and not saved, so that nothing discards it unasked.
+// Tracks the typed text and the new tokens that the user has not saved, so that nothing discards
+// them unasked.
 
 /** Unsaved edits of the access rules, by database; `saved` is the text before the edit. A draft
  * outlives its view, so that the user can look at the refused requests meanwhile.
