@@ -2,18 +2,32 @@
 // network. The JavaScript client stores the data itself, with `persist: true`.
 const FILES = ["board.html", "style.css", "drag.js", "name.js", "refusals.js", "/nuntwist.js", "/nuntwist-cache.js"];
 const PATIENCE_MS = 3000;
+const SILENCE_MS = 20_000;
 
 addEventListener("install", (event) => event.waitUntil(caches.open("board").then((cache) => cache.addAll(FILES))));
-addEventListener("fetch", (event) => event.respondWith(load(event.request)));
+addEventListener("fetch", (event) => event.respondWith(load(event)));
 
-/** Try the network first, so that a visitor who is online gets the newest files. */
-async function load(request) {
+/** Prefer the newest file. If it is slow, show the copy, and finish the download for the next visit. */
+async function load(event) {
   const cache = await caches.open("board");
-  const file = request.url.split(/[?#]/)[0];
+  const file = event.request.url.split(/[?#]/)[0];
   const copy = await cache.match(file);
-  if (!copy) return fetch(request);
-  const response = await fetch(file, { signal: AbortSignal.timeout(PATIENCE_MS) }).catch(() => {});
-  if (!response?.ok) return copy;
-  await cache.put(file, response.clone()).catch(() => {});
+  if (!copy) return fetch(event.request);
+  const newest = download(cache, file).catch(() => copy);
+  event.waitUntil(newest);
+  const timeout = new Promise((resolve) => setTimeout(resolve, PATIENCE_MS, copy));
+  return Promise.race([newest, timeout]);
+}
+
+/** Fetch a whole file, and store it as the new copy. */
+async function download(cache, file) {
+  // A request without any response would occupy one of the browser's few connections.
+  const request = new AbortController();
+  const timer = setTimeout(() => request.abort(), SILENCE_MS);
+  const response = await fetch(file, { signal: request.signal });
+  clearTimeout(timer);
+  if (!response.ok) throw new Error(`${file} has the status ${response.status}.`);
+  await response.clone().blob(); // The body may be slow, or may break off.
+  await cache.put(file, response.clone()).catch(console.warn);
   return response;
 }
