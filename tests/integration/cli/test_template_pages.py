@@ -14,7 +14,15 @@ from nuntwist.client import Database, connect
 from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
-from tests.support.browsers.notes import printed_codes, sign_in, submit
+from tests.support.browsers.notes import (
+    expect_no_trace,
+    expire_token,
+    other_device,
+    printed_codes,
+    sign_in,
+    sign_out_elsewhere,
+    submit,
+)
 from tests.support.browsers.stored import wait_until_stored
 from tests.support.npm import build_react_template
 from tests.support.processes.command_line import nun_db
@@ -251,3 +259,130 @@ def test_a_deletion_that_fails_is_explained_and_can_be_repeated(page: Any, site:
     click(page, "Delete my account")
     expect(page.get_by_text("You are a guest.")).to_be_visible()
     assert site.texts() == []
+
+
+def test_a_draft_without_a_user_id_goes_to_the_last_user_and_to_no_other(
+    page: Any, site: Site
+) -> None:
+    """The templates of release 3.0.0 stored such drafts."""
+    store_old_draft = """() => {
+      const name = ["draft add", "draft A new note"].find((name) => name in sessionStorage);
+      sessionStorage.setItem(name, JSON.stringify({ text: "secret", unsaved: ["secret too"] }));
+    }"""
+    open_with_a_note(page, site)
+    page.evaluate(store_old_draft)
+    page.reload()
+    expect(page.get_by_label(NOTE)).to_have_value("secret")
+    expect(page.get_by_text("Not saved: secret too")).to_be_visible()
+
+    page.evaluate(store_old_draft)
+    # A page of the same origin that has no client lets the browser delete the user.
+    page.goto(f"{site.dev.url}/nuntwist.js")
+    page.context.clear_cookies()
+    page.context.new_cdp_session(page).send(
+        "Storage.clearDataForOrigin", {"origin": site.dev.url, "storageTypes": "indexeddb"}
+    )
+    page.evaluate("localStorage.clear()")
+    page.goto(site.dev.url)
+    submit(page, NOTE, "mine")
+    wait_until(lambda: "mine" in site.texts(), "the note of the next user")
+    expect_no_trace(page, "secret")
+
+
+def leave_text_behind(page: Any, site: Site, network: FaultProxy, email: str) -> None:
+    """Leave text in both forms and in the outbox, and sign out from another device."""
+    open_with_a_note(page, site)
+    sign_in(page, email, printed_codes(site.dev))
+    network.switch("refuses")
+    submit(page, NOTE, "secret 1")
+    submit(page, "An address", "secret2@example.com")
+    wait_until_stored(page, "outbox", "secret2")
+    page.get_by_label(NOTE).fill("secret 3")
+    page.get_by_label("An address").fill("secret 4")
+    page.reload()
+    expect(page.get_by_label(NOTE)).to_have_value("secret 3")
+    submit(page, NOTE, "secret 5")
+    wait_until_stored(page, "outbox", "secret 5")
+    page.get_by_label(NOTE).fill("secret 6")
+    sign_out_elsewhere(page)
+
+
+@with_accounts
+def test_an_open_page_forgets_the_text_of_a_user_who_is_signed_out(
+    page: Any, site: Site, network: FaultProxy
+) -> None:
+    leave_text_behind(page, site, network, "dara@example.com")
+    expire_token(page)
+    network.switch("open")
+    page.evaluate("dispatchEvent(new Event('online'))")
+    expect(page.get_by_text("You are a guest.")).to_be_visible()
+    expect(page.get_by_role("alert")).not_to_be_empty()
+    expect_no_trace(page, "secret")
+
+
+@with_accounts
+def test_a_page_that_loads_shows_no_draft_until_it_knows_the_user(
+    page: Any, site: Site, network: FaultProxy
+) -> None:
+    leave_text_behind(page, site, network, "eve@example.com")
+    # Without this cookie, the page waits for its token however long that takes.
+    page.context.clear_cookies(name="account-change")
+    held: list[Any] = []
+    page.route("**/accounts/token", lambda route: held.append(route), times=1)
+    network.switch("open")
+    page.reload()
+    field = page.get_by_label(NOTE)
+    expect(page.locator("#connection")).to_contain_text("Connecting…")
+    expect(field).to_have_value("")
+    field.fill("mine")
+    held[0].continue_()
+    expect(page.get_by_text("You are a guest.")).to_be_visible()
+    expect(page.get_by_role("alert")).not_to_be_empty()
+    expect(field).to_have_value("mine")
+    expect_no_trace(page, "secret")
+
+
+def test_text_that_is_typed_during_the_start_overwrites_no_draft(
+    page: Any, site: Site, network: FaultProxy
+) -> None:
+    open_with_a_note(page, site)
+    page.get_by_label(NOTE).fill("older")
+    # Without a remembered user, the page waits for its login.
+    page.evaluate("""() => Object.keys(localStorage)
+      .filter((name) => name.startsWith("nuntwist logins"))
+      .forEach((name) => localStorage.setItem(name, "[]"))""")
+    network.switch("delays")
+    page.reload()
+    page.get_by_label(NOTE).fill("newer")
+    network.switch("open")
+    expect(page.get_by_text("Not saved: older")).to_be_visible()
+    expect(page.get_by_label(NOTE)).to_have_value("newer")
+
+
+@with_accounts
+def test_a_phone_fits_the_account_and_learns_of_its_deletion(page: Any, site: Site) -> None:
+    page.set_viewport_size({"width": 320, "height": 640})
+    open_with_a_note(page, site)
+    email = f"{'long' * 15}@example.com"
+    sign_in(page, email, printed_codes(site.dev))
+    submit(page, "An address", email)
+    expect(page.get_by_role("button", name="Withdraw")).to_be_visible()
+    page.reload()
+    expect(page.get_by_role("heading", name=f"From {email}")).to_be_visible()
+    assert page.evaluate("document.documentElement.scrollWidth") == 320
+    password = page.get_by_role("link", name="Password")
+    expect(password).to_have_attribute("href", "/accounts/password/")
+    page.get_by_role("link", name="Devices").click()
+    expect(page.get_by_role("heading", name="Sessions")).to_be_visible()
+    page.get_by_role("link", name="Back to Notes").click()
+
+    page.get_by_label(NOTE).fill("secret")
+    with other_device(page) as laptop:
+        click(laptop, "Delete my account")
+        expect(laptop.get_by_text("You are a guest.")).to_be_visible()
+    expect(page.get_by_text("This account has been deleted")).to_be_visible()
+    expect(page.get_by_text("Signed in as")).to_be_hidden()
+    expect(page.get_by_label(NOTE)).to_be_hidden()
+    page.get_by_role("link", name="Continue as a guest").click()
+    expect(page.get_by_text("You are a guest.")).to_be_visible()
+    expect_no_trace(page, "secret")

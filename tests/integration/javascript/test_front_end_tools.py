@@ -113,7 +113,7 @@ def test_the_worker_of_the_guide(browser: Any, tmp_path: Path) -> None:
     project = tmp_path / "project"
     assert nun_db("init", "--accounts", str(project)).returncode == 0
     worker, register = blocks(ROOT / "docs/guide/offline.md", "js", "Add a service worker")
-    files = '"/app.js", "/form.js", "/parts.js", "/nuntwist-accounts.js"'
+    files = '"/app.js", "/drafts.js", "/form.js", "/parts.js", "/nuntwist-accounts.js"'
     (project / "public/worker.js").write_text(worker.replace('"/chat.js"', files))
     with (project / "public/app.js").open("a") as script:
         script.write(register)

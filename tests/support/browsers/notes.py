@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
+from urllib.parse import urljoin
 
 from tests.support.browsers.browser import SECONDS, expect
 from tests.support.processes.dev import Dev
@@ -81,3 +82,38 @@ def leave(ann: Page, ben: Page) -> None:
     ben.get_by_role("link", name="Sign out").click()
     ben.get_by_role("button", name="Sign Out").click()
     expect(ben.get_by_text("You are a guest.")).to_be_visible()
+
+
+@contextmanager
+def other_device(page: Page) -> Iterator[Page]:
+    """Yield the application in a browser that shares the session of a page, and nothing else."""
+    with page.context.browser.new_context() as context:
+        context.set_default_timeout(SECONDS * 1000)
+        context.add_cookies(page.context.cookies())
+        device = context.new_page()
+        device.on("dialog", lambda dialog: dialog.accept())
+        device.goto(page.url)
+        yield device
+
+
+def sign_out_elsewhere(page: Page) -> None:
+    """End the session of a page without telling its browser."""
+    with other_device(page) as device:
+        device.goto(urljoin(page.url, "/accounts/logout/"))
+        device.get_by_role("button", name="Sign Out").click()
+        expect(device.get_by_text("You are a guest.")).to_be_visible()
+
+
+def expire_token(page: Page) -> None:
+    """Advance the clock of a page, so that it asks for a new token when it next connects."""
+    page.evaluate("() => { const { now } = Date; Date.now = () => now() + 600_000; }")
+
+
+def expect_no_trace(page: Page, text: str) -> None:
+    """Assert that a text is in no element, no field and no draft of a tab."""
+    traces = page.evaluate("""() => JSON.stringify([
+      document.body.textContent,
+      [...document.querySelectorAll("input, textarea")].map(({ value }) => value),
+      { ...sessionStorage },
+    ])""")
+    assert text not in traces

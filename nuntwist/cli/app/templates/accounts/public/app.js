@@ -8,17 +8,32 @@ const { db } = accounts;
 showConnection(db);
 db.onerror = showFailure; // This gets the failures of writes from before a reload.
 
+// An account that is deleted on another device is banned, and keeps its token for some minutes.
+let isBanned = false;
+accounts.subscribe(showAccount);
+
 // While the status is "loading", the page does not know yet who the user is.
-accounts.subscribe((email, { status }) => {
+function showAccount() {
+  const { status, email } = accounts.state;
+  const isDeleted = status === "signed-in" && isBanned;
   find("#email").textContent = email;
   find("#guest").hidden = status !== "guest";
-  for (const id of ["#account", "#sharing", "#delete"]) find(id).hidden = status !== "signed-in";
-});
+  find("#deleted").hidden = !isDeleted;
+  find("#writing").hidden = isDeleted;
+  for (const id of ["#account", "#sharing"]) find(id).hidden = status !== "signed-in" || isDeleted;
+  find("#delete").hidden = status !== "signed-in"; // A deletion that was interrupted can be repeated.
+}
+
+function setBanned(isNowBanned) {
+  isBanned = isNowBanned;
+  showAccount();
+}
 
 // The user changes when a guest signs in to an account that exists already.
 let stopWatching = [];
 db.onuser = (user) => {
   for (const stop of stopWatching) stop();
+  setBanned(false);
   stopWatching = user ? [watchNotes(user, find("#notes")), watchShared(user), watchInvitations(user)] : [];
 };
 
@@ -29,7 +44,7 @@ db.onstatus = (status) => {
 
 textForm(db, find("#add"), {
   send: (text) => db.add(`notes/${db.user}/`, text),
-  textOf: ({ params }) => params.key?.startsWith("notes/") && params.value,
+  textOf: ({ params }) => params.key?.startsWith(`notes/${db.user}/`) && params.value,
 });
 textForm(db, find("#invite"), {
   send: (email) => db.call("invite", { email }),
@@ -73,9 +88,12 @@ function watchShared(user) {
 }
 
 function watchInvitations(user) {
-  return db.watch(`invitations/${user}/*`, (invitations) => {
+  function show(invitations) {
+    setBanned(false);
     find("#invited").replaceChildren(...[...invitations.values()].map(invitationItem));
-  });
+  }
+  // Only a ban keeps users from listing their own invitations.
+  return db.watch(`invitations/${user}/*`, show, (error) => setBanned(error.kind === "forbidden"));
 }
 
 function invitationItem({ to }) {

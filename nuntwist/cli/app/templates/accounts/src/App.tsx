@@ -12,6 +12,10 @@ export function App() {
   const shared = useWatch(db, user ? `shared/${user}/*` : null);
   const invited = useWatch(db, user ? `invitations/${user}/*` : null);
   const [failure, showOutcome] = useFailure();
+  // An account that is deleted on another device is banned, and keeps its token for some minutes.
+  // Only a ban keeps users from listing their own invitations.
+  const isDeleted = accountStatus === "signed-in" && invited.error?.kind === "forbidden";
+  const isSignedIn = accountStatus === "signed-in" && !isDeleted;
 
   // Look for new invitations whenever the page connects.
   useEffect(() => {
@@ -36,9 +40,15 @@ export function App() {
     <main>
       <h1>Notes</h1>
       <ConnectionProblem />
-      {accountStatus === "signed-in" && (
+      {isSignedIn && (
         <p>
-          Signed in as <b>{email}</b>. <a href="/accounts/logout/" onClick={onSignOut}>Sign out</a>
+          Signed in as <b>{email}</b>. <a href="/accounts/password/">Password</a> ·{" "}
+          <a href="/accounts/sessions/">Devices</a> · <a href="/accounts/logout/" onClick={onSignOut}>Sign out</a>
+        </p>
+      )}
+      {isDeleted && (
+        <p>
+          This account has been deleted or blocked. <a href="/accounts/logout/">Continue as a guest</a>
         </p>
       )}
       {accountStatus === "guest" && (
@@ -47,13 +57,15 @@ export function App() {
           account keeps the notes below, but they do not move to an existing one.
         </p>
       )}
-      <TextForm
-        label="A new note"
-        button="Add"
-        send={(text) => db.add(`notes/${db.user}/`, text)}
-        textOf={({ params }) => params.key?.startsWith("notes/") && params.value}
-        showOutcome={showOutcome}
-      />
+      <section hidden={isDeleted}>
+        <TextForm
+          label="A new note"
+          button="Add"
+          send={(text) => db.add(`notes/${db.user}/`, text)}
+          textOf={({ params }) => params.key?.startsWith(`notes/${db.user}/`) && params.value}
+          showOutcome={showOutcome}
+        />
+      </section>
       <Failure error={failure} />
       {user && <Notes key={user} owner={user} onDelete={(key) => showOutcome(db.remove(key))} />}
       {[...(shared.data ?? [])].map(([key, invitation]) => (
@@ -62,7 +74,7 @@ export function App() {
           <Notes owner={invitation.owner} />
         </section>
       ))}
-      <section hidden={accountStatus !== "signed-in"}>
+      <section hidden={!isSignedIn}>
         <h2>Share your notes</h2>
         <p>Whoever signs in with an invited address can read them. Send that person the link to this page.</p>
         <TextForm
@@ -80,8 +92,9 @@ export function App() {
             </li>
           ))}
         </ul>
-        <button className="quiet" onClick={deleteAccount}>Delete my account</button>
       </section>
+      {/* A deletion that was interrupted can be repeated. */}
+      <button className="quiet" hidden={accountStatus !== "signed-in"} onClick={deleteAccount}>Delete my account</button>
     </main>
   );
 }

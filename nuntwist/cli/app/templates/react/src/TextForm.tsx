@@ -1,12 +1,11 @@
-// A form with one field, which never discards typed text. The tab stores the text until it is sent,
-// and a text that the node refuses comes back.
+// A form with one field, which keeps the user's text until it is sent. A text that the node refuses
+// comes back.
 import type { NuntwistError, Write } from "nuntwist";
 import { type SyntheticEvent, useEffect, useState } from "react";
-import { flushSync } from "react-dom";
 import { db } from "./db";
+import { useDraft } from "./drafts";
 import type { ShowOutcome } from "./parts";
 
-type Draft = { text: string; unsaved: string[] };
 type Props = {
   label: string;
   button: string;
@@ -18,36 +17,33 @@ type Props = {
 };
 
 export function TextForm({ label, button, type, send, textOf, showOutcome }: Props) {
-  const [draft, setDraft] = useState(() => readDraft(label) ?? { text: "", unsaved: [] });
+  const draft = useDraft(label);
   const [isWaiting, setIsWaiting] = useState(false);
-  useEffect(() => storeDraft(label, draft), [label, draft]);
-  useEffect(() => db.on("error", (error, write) => giveBack(error, textOf(write))), [textOf]);
+  useEffect(() => db.on("error", (error, write) => giveBack(error, textOf(write))));
 
-  // If the user has typed something else meanwhile, the refused text goes below the form.
-  function giveBack(error: NuntwistError, refused: string | false | undefined) {
-    if (!refused || error.data?.stored) return;
-    setDraft(({ text, unsaved }) => (text ? { text, unsaved: [...unsaved, refused] } : { text: refused, unsaved }));
+  function giveBack(error: NuntwistError, text: string | false | undefined, author?: string | null) {
+    if (text && !error.data?.stored) draft.giveBack(text, author);
   }
 
-  async function onSubmit(event: SyntheticEvent<HTMLFormElement>) {
+  async function onSubmit(event: SyntheticEvent) {
     event.preventDefault();
-    const field = event.currentTarget.querySelector("input")!;
     // The text stays in the form until the client knows the user, and so can store the write.
     setIsWaiting(true);
     await db.ready.catch(console.warn);
     setIsWaiting(false);
-    const text = field.value;
+    const { text } = draft.get();
     if (!text) return; // The first click of a double click has sent it.
-    flushSync(() => setDraft(({ unsaved }) => ({ text: "", unsaved })));
+    draft.set("");
+    const author = db.user;
     const request = send(text);
     showOutcome(request);
-    request.catch((error) => giveBack(error, text));
+    request.catch((error) => giveBack(error, text, author));
   }
 
   function unsavedItem(text: string, index: number) {
     const others = draft.unsaved.toSpliced(index, 1);
-    const edit = () => setDraft({ text, unsaved: [...others, draft.text].filter(Boolean) });
-    const discard = () => confirm(`Discard “${text}”?`) && setDraft({ ...draft, unsaved: others });
+    const edit = () => draft.set(text, [...others, draft.text]);
+    const discard = () => confirm(`Discard “${text}”?`) && draft.set(draft.text, others);
     return (
       <p key={index}>
         <span>Not saved: {text}</span>
@@ -69,7 +65,7 @@ export function TextForm({ label, button, type, send, textOf, showOutcome }: Pro
           required
           readOnly={isWaiting}
           value={draft.text}
-          onChange={({ target: { value } }) => setDraft(({ unsaved }) => ({ text: value, unsaved }))}
+          onChange={(event) => draft.set(event.target.value)}
         />
         <button>{button}</button>
       </form>
@@ -87,20 +83,3 @@ export function hasUnsentText() {
 addEventListener("beforeunload", (event) => {
   if (db.pending && !db.durable) event.preventDefault();
 });
-
-// If the browser forbids storage, a draft lasts as long as the page.
-function readDraft(name: string): Draft | null {
-  try {
-    return JSON.parse(sessionStorage.getItem(`draft ${name}`) ?? "null");
-  } catch {
-    return null;
-  }
-}
-
-function storeDraft(name: string, draft: Draft) {
-  try {
-    sessionStorage.setItem(`draft ${name}`, JSON.stringify(draft));
-  } catch (error) {
-    console.warn(error);
-  }
-}
