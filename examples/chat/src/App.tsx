@@ -4,7 +4,7 @@ import { type SyntheticEvent, useEffect, useState } from "react";
 import type { Schema } from "../schema";
 import { accounts, db, deleteAccount, getToken } from "./db";
 import { hasDrafts, replaceDrafts } from "./drafts";
-import { Card, explain, TextForm, Unsaved, useBrowser, useOnline } from "./parts";
+import { Card, explain, TextForm, useBrowser, useOnline } from "./parts";
 import { Room } from "./Room";
 import { Sidebar } from "./Sidebar";
 
@@ -97,7 +97,6 @@ function DeleteButton() {
 const Deleted = () => (
   <Card title="Your data is deleted">
     <p>If you have deleted your account on another device, reload this page. If the deletion was interrupted, finish it here.</p>
-    <Unsaved includes={() => true} />
     <DeleteButton />
   </Card>
 );

@@ -12,12 +12,16 @@ export function Composer({ room }: { room: string }) {
     document.querySelector(".messages")?.scrollTo(0, 0); // The list scrolls from its end.
     return db.add(`messages/${room}/${db.user}/`, { text });
   });
-  useAnnounceTyping(room, text);
+  const onTyping = useAnnounceTyping(room, text);
+  function onInput(next: string) {
+    onTyping(next);
+    onText(next);
+  }
   return (
     <footer>
       <Typing room={room} />
       <div className="box">
-        <TextBox label="Message" text={text} onText={onText} onEnter={send} readOnly={isWaiting} />
+        <TextBox label="Message" text={text} onText={onInput} onEnter={send} readOnly={isWaiting} />
         <ImageButton room={room} />
         <IconButton icon="send" label="Send" className="icon primary" disabled={!text.trim()} onClick={send} />
       </div>
@@ -41,20 +45,24 @@ export function TextBox({ label, text, onText, onEnter, onEscape, autoFocus, rea
   );
 }
 
-/** Set a key while the user types. It is ephemeral, so closing the tab also removes it. */
+/**
+ * Set a key while the user types. It is ephemeral, so closing the tab also removes it. Returns the
+ * function to call with each typed text, because a draft from an earlier visit is not typing.
+ */
 function useAnnounceTyping(room: string, text: string) {
-  const [idleText, setIdleText] = useState(text); // A draft from an earlier visit is not typing.
-  const isTyping = useOnline() && text !== "" && text !== idleText;
+  const [typed, setTyped] = useState("");
+  const isTyping = useOnline() && text !== "" && text === typed;
   useEffect(() => {
-    const timer = setTimeout(setIdleText, IDLE_MS, text);
+    const timer = setTimeout(setTyped, IDLE_MS, "");
     return () => clearTimeout(timer);
-  }, [text]);
+  }, [typed]);
   useEffect(() => {
     if (!isTyping) return;
     const key: `typing/${string}/${string}` = `typing/${room}/${db.user}`;
     db.set(key, true, { ephemeral: true }).catch(console.warn);
     return () => void db.remove(key).catch(console.warn);
   }, [room, isTyping]);
+  return setTyped;
 }
 
 function Typing({ room }: { room: string }) {

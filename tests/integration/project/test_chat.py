@@ -21,7 +21,14 @@ from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.network import serving
-from tests.support.browsers.notes import printed_codes, sign_in
+from tests.support.browsers.notes import (
+    expect_no_trace,
+    expire_token,
+    other_device,
+    printed_codes,
+    sign_in,
+    sign_out_elsewhere,
+)
 from tests.support.browsers.stored import wait_until_stored
 from tests.support.browsers.webdriver import Browser
 from tests.support.browsers.webdriver import any_browser as any_browser  # a fixture
@@ -415,6 +422,11 @@ def test_drafts_outlast_a_change_of_room_a_reload_and_a_removal(
         rooms = page.get_by_role("navigation")
         expect(rooms.get_by_text("Not saved: Half a thought")).to_be_visible()
 
+        # The chat of release 3.0.0 stored its drafts without a user id.
+        page.evaluate("""sessionStorage.drafts = '{"rooms/": "Older"}'""")
+        page.reload()
+        expect(page.get_by_label("New room")).to_have_value("Older")
+
 
 def test_refused_texts_come_back_and_overwrite_nothing(
     public: Path, browser: Any, tmp_path: Path
@@ -592,9 +604,62 @@ def test_with_accounts_an_interrupted_deletion_can_be_finished(
             db.call("delete_account")
         expect(page.get_by_role("heading", name="Your data is deleted")).to_be_visible()
         page.reload()
-        expect(page.get_by_text("Not saved: Half a thought")).to_be_visible()
         click(page, "Delete my account")
         expect(page.get_by_text("You are a guest.")).to_be_visible()
+        expect_no_trace(page, "Half a thought")
+
+
+def test_with_accounts_the_next_user_of_a_tab_gets_no_text_of_the_previous_one(
+    with_accounts: Path, browser: Any
+) -> None:
+    with (
+        Dev(with_accounts, options=["--db=chat"]) as dev,
+        closing(FaultProxy(dev.port)) as network,
+        browser.new_page() as page,
+    ):
+        page.set_default_timeout(SECONDS * 1000)
+        page.add_init_script(f"""window.WebSocket = class extends WebSocket {{
+          constructor(url) {{ super(url.replace(location.port, "{network.port}")); }}
+        }};""")
+        page.goto(dev.url)
+        composer = page.get_by_label("Message", exact=True)
+
+        def begin_as(name: str) -> None:
+            sign_in(page, f"{name}@example.com", printed_codes(dev))
+            submit(page, "Your name", name)
+            page.get_by_label("New room").fill("Design")
+            click(page, "Create the room")
+            composer.fill(f"secret of {name}")
+
+        begin_as("cem")
+        page.get_by_label("New room").fill("secret room")
+        wait_until_stored(page, "cache", "Design")
+        network.switch("refuses")
+        composer.press("Enter")
+        wait_until_stored(page, "outbox", "secret of cem")
+        page.reload()
+        expect(page.get_by_label("New room")).to_have_value("secret room")
+        submit(page, "Message", "secret after a reload")
+        wait_until_stored(page, "outbox", "secret after a reload")
+        composer.fill("secret draft")
+        sign_out_elsewhere(page)
+        expire_token(page)
+        network.switch("open")
+        page.evaluate("dispatchEvent(new Event('online'))")
+        expect(page.get_by_text("You are a guest.")).to_be_visible()
+        expect(page.get_by_role("alert")).to_be_visible()
+        expect_no_trace(page, "secret")
+
+        begin_as("dara")
+        with other_device(page) as phone:
+            follow(phone, "Your account")
+            click(phone, "Delete my account")
+            expect(phone.get_by_text("You are a guest.")).to_be_visible()
+        expect(page.get_by_role("heading", name="Your data is deleted")).to_be_visible()
+        expect(page.get_by_text("secret")).to_have_count(0)
+        page.reload()
+        expect(page.get_by_text("You are a guest.")).to_be_visible()
+        expect_no_trace(page, "secret")
 
 
 def test_images_are_uploaded_shown_and_deleted_in_the_frames_of_the_gallery(
