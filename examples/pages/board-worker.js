@@ -7,7 +7,7 @@ const SILENCE_MS = 20_000;
 addEventListener("install", (event) => event.waitUntil(caches.open("board").then((cache) => cache.addAll(FILES))));
 addEventListener("fetch", (event) => event.respondWith(load(event)));
 
-/** Prefer the newest file. If it is slow, show the copy, and finish the download for the next visit. */
+/** Prefer the newest file. If it is slow, serve the copy, and let the download finish. */
 async function load(event) {
   const cache = await caches.open("board");
   const file = event.request.url.split(/[?#]/)[0];

@@ -10,7 +10,7 @@ addEventListener("fetch", (event) => {
   if (FILES.some((name) => new URL(name, location).href === file)) event.respondWith(load(event, file));
 });
 
-/** Prefer the newest file. If it is slow, show the copy, and finish the download for the next visit. */
+/** Prefer the newest file. If it is slow, serve the copy, and let the download finish. */
 async function load(event, file) {
   const cache = await caches.open("chat");
   const copy = await cache.match(file);
