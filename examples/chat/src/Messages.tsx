@@ -23,6 +23,29 @@ export const Messages = (props: Props) => (
 
 const isBefore = (left: Message, right: Message) => left.at < right.at || (left.at === right.at && left.key < right.key);
 
+/** A pending edit of a message, or its deletion if there is no `text`. */
+type Change = { key: string; text?: string };
+type TrackChange = (change: Change, write: Promise<unknown>) => Promise<unknown>;
+
+/** The result of a query function does not show pending writes, so keep a list of them. */
+function useChanges(): [Change[], TrackChange] {
+  const [changes, setChanges] = useState<Change[]>([]);
+  const track: TrackChange = (change, write) => {
+    setChanges((all) => [...all, change]);
+    return write.finally(() => setChanges((all) => all.filter((other) => other !== change)));
+  };
+  return [changes, track];
+}
+
+function withChanges(messages: Message[], changes: Change[]) {
+  const lastChanges = new Map(changes.map((change) => [change.key, change]));
+  return messages.flatMap((message) => {
+    const change = lastChanges.get(message.key);
+    if (!change) return message;
+    return change.text === undefined ? [] : { ...message, text: change.text, edited: true };
+  });
+}
+
 /**
  * The pages of `history` hold all loaded messages. The newest ones are taken from a live query
  * instead, because that also shows pending writes.
@@ -30,12 +53,13 @@ const isBefore = (left: Message, right: Message) => left.at < right.at || (left.
 function History(props: Props) {
   const { items, status, error, fromCache, loadMore } = usePages(db, "history", { room: props.room }, { size: PAGE_SIZE });
   const { data, pending } = useLatest(props.room);
+  const [changes, track] = useChanges();
   const isOnline = useOnline();
   if (!data) return <p className="hint">{error ? NOT_LOADED : "Loading…"}</p>;
   const latest = Array.from(data, ([key, { text, at, edited, file }]) => ({ key, text, at, edited: !!edited, has_image: !!file }));
   // A cached page can be older than the cached live query, which would leave a gap between them.
   const older = fromCache || !latest.length ? [] : items.filter((item) => !data.has(item.key) && isBefore(item, latest[0]));
-  const messages = [...older.reverse(), ...latest];
+  const messages = [...withChanges(older, changes).reverse(), ...latest];
   const composer = `messages/${props.room}/`;
   const hasField = (name: string) => name === composer || messages.some(({ key }) => key === name);
   return (
@@ -52,7 +76,8 @@ function History(props: Props) {
         const continues = before && authorOf(before.key) === authorOf(key) && message.at - before.at < GROUP_MS;
         // The compiler checks writes to a key of this type, but not to a plain string.
         const id: MessageKey = `messages/${props.room}/${authorOf(key)}/${idOf(key)}`;
-        return <Row key={key} {...{ id, message, continues }} isPending={pending.has(key)} isModerator={props.isModerator} />;
+        const isPending = pending.has(key) || changes.some((change) => change.key === key);
+        return <Row key={key} {...{ id, message, continues, isPending, track }} isModerator={props.isModerator} />;
       })}
       <Unsaved field={composer} includes={(name) => name.startsWith(composer) && !hasField(name)} />
     </>
@@ -64,10 +89,10 @@ function timeOf(at: number) {
   return new Date(at).toLocaleString([], { timeStyle: "short", dateStyle: isToday ? undefined : "medium" });
 }
 
-type RowProps = { id: MessageKey; message: Message; continues: boolean; isPending: boolean; isModerator: boolean };
+type RowProps = { id: MessageKey; message: Message; continues: boolean; isPending: boolean; isModerator: boolean; track: TrackChange };
 
-function Row({ id, message, continues, isPending, isModerator }: RowProps) {
-  const { text: draft, onText, send, isWaiting } = useDraft(id, (text) => db.merge(id, { text, edited: true }));
+function Row({ id, message, continues, isPending, isModerator, track }: RowProps) {
+  const { text: draft, onText, send, isWaiting } = useDraft(id, (text) => track({ key: id, text }, db.merge(id, { text, edited: true })));
   // An edit that comes back after a refusal must not take the focus from the composer.
   const [takesFocus, setTakesFocus] = useState(false);
   const author = authorOf(id);
@@ -85,7 +110,7 @@ function Row({ id, message, continues, isPending, isModerator }: RowProps) {
   function onCancel() {
     if (!isChanged || confirm("Discard your edit?")) onText(undefined);
   }
-  const onDelete = () => confirm("Delete this message?") && db.remove(id);
+  const onDelete = () => confirm("Delete this message?") && track({ key: id }, db.remove(id));
   return (
     // The row takes the focus, so that a tap shows its buttons.
     <article className={continues ? "continues" : ""} tabIndex={-1}>

@@ -307,6 +307,34 @@ def test_three_users_chat_share_a_note_go_offline_and_delete_their_accounts(
         delete_accounts(ann, ben, cem, db)
 
 
+def test_older_messages_show_edits_and_deletions_offline(
+    public: Path, open_page: Open, tmp_path: Path
+) -> None:
+    with started(tmp_path, public) as (port, db), closing(FaultProxy(port)) as network:
+        ann = open_page(f"{network.url}/chat/public/")
+        submit(ann, "Your name", "Ann")
+        submit(ann, "New room", "Design")
+        submit(ann, "Message", "newest")
+        room = ann.url.partition("room=")[2].partition("&")[0]
+        wait_until(lambda: db.count(f"messages/{room}/*"), "the first message")
+        (key,) = db.query(f"messages/{room}/*")
+        db.set_many({f"{key}{n:02}": {"text": f"old {n:02}", "at": n} for n in range(32)})
+        old = [f"old {n:02}" for n in range(32)]
+        expect_texts([ann], [*old, "newest"])
+        network.switch("refuses")
+        expect(ann.get_by_role("status")).to_contain_text("You are offline")
+        act_on(message(ann, "old 00"), "Edit")
+        submit(ann, "Edited message", "changed")
+        # The second of these is the oldest row of the live query, which the pages have too.
+        for text in ("old 01", "old 03"):
+            act_on(message(ann, text), "Delete")
+        rest = ["old 02", *old[4:], "newest"]
+        expect_texts([ann], ["changed (edited) Sending…", *rest])
+        network.switch("open")
+        ann.evaluate("dispatchEvent(new Event('online'))")
+        expect_texts([ann], ["changed (edited)", *rest])
+
+
 def test_hostile_note_updates_and_messages_do_not_break_the_page(
     public: Path, open_page: Open, tmp_path: Path
 ) -> None:
