@@ -364,7 +364,12 @@ def test_a_phone_fits_the_account_and_learns_of_its_deletion(page: Any, site: Si
     page.set_viewport_size({"width": 320, "height": 640})
     open_with_a_note(page, site)
     email = f"{'long' * 15}@example.com"
-    sign_in(page, email, printed_codes(site.dev))
+
+    def code_for(address: str) -> str:
+        assert page.evaluate("document.documentElement.scrollWidth") == 320
+        return printed_codes(site.dev)(address)
+
+    sign_in(page, email, code_for)
     submit(page, "An address", email)
     expect(page.get_by_role("button", name="Withdraw")).to_be_visible()
     page.reload()
