@@ -162,12 +162,13 @@ def test_an_orderly_deployment_without_a_disk_keeps_jobs_files_and_links(
         assert server.process.wait(LIMIT) == 0
     other_site.admin("use-db shop tok", "set meanwhile 2")
 
-    # A release that does not start must not spoil the hand-over.
-    shutil.rmtree(container.volume)
-    with socket.create_server(("127.0.0.1", container.port)), container.serve() as server:
-        assert server.process.wait(LIMIT) == 1
-        assert "got the snapshots" in server.log
-    shutil.rmtree(container.volume)
+    # A failed start spoils the hand-over neither for an empty disk, nor for its own.
+    for _ in range(2):
+        shutil.rmtree(container.volume)
+        with socket.create_server(("127.0.0.1", container.port)), container.serve() as server:
+            assert server.process.wait(LIMIT) == 1
+            assert "got the snapshots" in server.log
+            assert "restored" not in server.log
     with container.serve(REMINDER="sent") as server:
         server.ready()
         assert container.run("nun-db jobs list --state held --json") == ""

@@ -196,6 +196,30 @@ def test_a_new_node_starts_on_a_prefix_only_when_its_node_has_stopped(
         assert "whether another node still runs" not in laptop.log.partition("Another node")[2]
 
 
+def test_a_member_hands_nothing_over_because_its_replica_set_may_go_on(
+    s3: Seaweed, start: Start, prefix: str
+) -> None:
+    settings = snapshot_settings(f"http://127.0.0.1:{s3.address[1]}", prefix)
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    member = start(variables=settings | {"NUN_TCP_ADDR": address, "NUN_REPLICATE_ADDR": address})
+    wait_until(lambda: "is ready" in member.log, "the replica set")
+    member.create("shop")
+    assert member.stop() == 0
+    assert "lacks all later writes" in start(variables=settings).log
+
+
+def test_a_node_that_goes_on_under_a_new_prefix_has_no_successor_in_the_old_one(
+    s3: Seaweed, start: Start, prefix: str
+) -> None:
+    settings = snapshot_settings(f"http://127.0.0.1:{s3.address[1]}", prefix)
+    node = start(variables=settings)
+    node.create("shop")
+    assert node.stop() == 0
+    node.variables["NUN_S3_PREFIX"] = f"{prefix}-new"
+    node.start()
+    assert "lacks all later writes" in start(variables=settings).log
+
+
 def test_a_node_can_be_stopped_while_it_waits_for_its_prefix(
     s3: Seaweed, prefix: str, tmp_path: Path
 ) -> None:

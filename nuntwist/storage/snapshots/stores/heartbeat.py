@@ -122,6 +122,13 @@ class PrefixHeartbeat:
                 raise self._in_use()
         return seen
 
+    def withdraw_farewell(self, former: _Prefix) -> None:
+        """Delete this node's farewell from a prefix that it no longer uses. This blocks."""
+        with suppress(StorageUnavailable):
+            found = former.get(RUNNING)
+            if found is not None and found[0].startswith(self._own_id + _STOPPED):
+                former.remove([RUNNING])
+
     def _in_use(self) -> StartError:
         return StartError(
             f"Another node is running on {self._prefix.uri()}: give each node its own"

@@ -59,10 +59,10 @@ def make_copy(setup: StorageSetup) -> BucketCopy:
     # The heartbeat needs a connection beside those of the uploads.
     pool_size = inflight + 1
     session = connect(config.s3_api_url, config.s3_key_id, config.s3_secret_key, pool_size, retries)
-    own = Prefix(session, config.s3_bucket, config.s3_prefix, retries)
+    own = Prefix(session, config.s3_bucket, config.s3_prefix.lstrip("/"), retries)
     other = own
     if config.s3_read_prefix and config.s3_read_prefix != config.s3_prefix:
-        other = Prefix(session, config.s3_bucket, config.s3_read_prefix, retries)
+        other = Prefix(session, config.s3_bucket, config.s3_read_prefix.lstrip("/"), retries)
     target = own if config.write_strategy == S3 else None
     return BucketCopy(
         setup.files,
@@ -72,4 +72,5 @@ def make_copy(setup: StorageSetup) -> BucketCopy:
         inflight=inflight,
         may_be_copy=setup.may_be_copy,
         heartbeat=None if target is None else PrefixHeartbeat(target, node_id=setup.node_id),
+        service=config.s3_api_url,
     )

@@ -173,12 +173,16 @@ def test_a_restart_on_the_same_disk_ends_the_hand_over() -> None:
     assert (node.is_handed_over, is_handed_over(place)) == (False, False)
 
 
-@pytest.mark.parametrize("change", ["copied prefix", "other manifest", "read prefix"])
+@pytest.mark.parametrize(
+    "change", ["copied prefix", "other service", "other manifest", "read prefix"]
+)
 def test_only_the_same_snapshots_in_the_same_prefix_are_handed_over(change: str) -> None:
     place = stopped_in_order()
     node = place.node()
     if change == "copied prefix":
         place.uri = lambda name="": f"s3://bucket/staging/{name}"
+    elif change == "other service":
+        node.service = "https://staging.test"
     elif change == "other manifest":
         place.objects[MANIFEST] = encode([])
     else:
@@ -186,6 +190,14 @@ def test_only_the_same_snapshots_in_the_same_prefix_are_handed_over(change: str)
     node.open(empty=True)
     node.close()
     assert not node.is_handed_over
+
+
+def test_a_node_withdraws_only_its_own_hand_over() -> None:
+    place = stopped_in_order()
+    PrefixHeartbeat(Place(), node_id=1).withdraw_farewell(place)
+    assert list(place.objects) == [RUNNING]
+    PrefixHeartbeat(Place(), node_id=0).withdraw_farewell(place)
+    assert place.objects == {}
 
 
 def test_a_failed_download_releases_the_prefix() -> None:
