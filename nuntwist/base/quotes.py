@@ -15,6 +15,10 @@ QUOTED_PATH: Final = (
     "the quotes are part of the value, as after docker run --env-file. Remove them; if this has"
     " worked so far, the data is in a folder with these quotes, so put ./ before the value instead"
 )
+QUOTED_PREFIX: Final = (
+    "the quotes are part of the value, as after docker run --env-file. Remove them; if this has"
+    " worked so far, the names of the objects have these quotes, so put / before the value instead"
+)
 
 
 def is_only_quotes(value: str) -> bool:

@@ -160,7 +160,7 @@ def _has_used_its_storage(config: NodeConfig) -> bool:
 
 
 def _prefix_uri(config: NodeConfig) -> str:
-    return f"s3://{config.s3_bucket}/{config.s3_prefix}".rstrip("/")
+    return f"s3://{config.s3_bucket}/{config.s3_prefix.lstrip('/')}".rstrip("/")
 
 
 def _hard_state(directory: str) -> HardState | None:
