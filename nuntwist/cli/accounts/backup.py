@@ -125,9 +125,11 @@ def restore(file: str) -> None:
 
 
 def _restore_into_directory(file: str, data: Path) -> None:
-    with file_errors(str(data)):
+    with file_errors(str(data)), ExitStack() as on_failure:
         if not data.is_dir():
             data.mkdir(mode=0o700)
+            # To nun-db serve, an empty folder says that it may begin without the former accounts.
+            on_failure.callback(shutil.rmtree, data, ignore_errors=True)
             sync_directory(str(data.parent))
         if set(os.listdir(data)) - {"lost+found"}:
             raise CliError(printable(f"{data} is not empty: move its data away first."))
@@ -136,6 +138,7 @@ def _restore_into_directory(file: str, data: Path) -> None:
             for name in DATA_FILES:
                 os.rename(Path(temporary, name), data / name)
         sync_directory(str(data))
+        on_failure.pop_all()
 
 
 @contextmanager

@@ -121,7 +121,9 @@ def _accounts_to_copy(children: record.ChildrenRecord | None) -> Path | Postgres
     location = postgres_location(os.environ)
     if location is None:
         directory = store.served_directory()
-        return directory if directory.is_dir() and os.listdir(directory) else None
+        # A relative ACCOUNTS_DATA names another folder here than in the application's folder.
+        is_named = bool(children and children.accounts and os.environ.get("ACCOUNTS_DATA"))
+        return directory if is_named or (directory.is_dir() and os.listdir(directory)) else None
     # Accounts that should exist must fail the backup if they are missing, as with a wrong URL.
     are_expected = children.accounts if children else bool(os.environ.get("ACCOUNTS_ORIGIN"))
     return location if are_expected or store.schema_at(location).exists() else None

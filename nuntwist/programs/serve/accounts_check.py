@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -37,9 +38,10 @@ class AccountsCheck(ServicePart):
         if not os.path.exists(needed):
             raise StartError(
                 f"The keys have returned from S3, but there are no accounts in {self._directory},"
-                " so all users would get new ids and lose their keys. Run nun-db accounts restore"
-                " (docs/operations/lost-volume.md). To begin without the former accounts, create"
-                f" {needed} as {kind}."
+                " so all users would get new ids and lose their keys. Restore the accounts from a"
+                f" backup, with ACCOUNTS_DATA={shlex.quote(self._directory)} nun-db accounts"
+                " restore BACKUP/accounts.zip (docs/operations/lost-volume.md). To begin without"
+                f" the former accounts, create {needed} as {kind}."
             )
 
     def _has_inherited_users(self) -> bool:

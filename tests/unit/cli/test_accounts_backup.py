@@ -103,6 +103,7 @@ def test_a_damaged_database_leaves_the_last_backup(
 def test_a_damaged_backup_is_refused_unless_its_data_is_intact(run: Run) -> None:
     whole = BACKUP.read_bytes()
     flipped = (whole[:at] + bytes([whole[at] ^ 0x81]) + whole[at + 1 :] for at in range(len(whole)))
+    COPY.mkdir()
     for damaged in (b"", whole[:-1], whole[1:], *flipped):
         BACKUP.write_bytes(damaged)
         outcome = run("accounts", "restore", str(BACKUP), ACCOUNTS_DATA="copy")
@@ -135,3 +136,10 @@ def test_the_data_directory_of_a_node_is_used_only_if_it_has_accounts(run: Run) 
 def test_nothing_is_restored_into_a_path_in_quotes(run: Run, command: str, variable: str) -> None:
     outcome = run(*command.split(), **{variable: '"/data"'})
     is_refused(outcome, f"{variable} is '\"/data\"': the quotes are part of the value")
+
+
+def test_a_failed_restore_leaves_no_folder(run: Run) -> None:
+    BACKUP.write_text("not a backup")
+    for file in (str(BACKUP), "missing.zip"):
+        assert run("accounts", "restore", file, ACCOUNTS_DATA="copy").status == 1
+        assert not COPY.exists()

@@ -13,6 +13,8 @@ import pytest
 
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
 from nuntwist.files.stores import FolderStore, NoRoom
+from nuntwist.server.children.record import ChildrenRecord, write_record
+from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.testing import MemoryNode
 from tests.support.documents import ROOT
 from tests.support.memory_nodes.backups import backup, restore
@@ -335,3 +337,11 @@ def test_an_import_keeps_a_file_only_if_the_node_has_it(
     assert content(node, "photos/1") == b"data"
     assert "missing: file" in run(*B, "import", "-d", "d", "--token", "t", "x").err
     assert fresh.page("d", "t").call("get", key="photos/1")["value"] == {"file": None}
+
+
+def test_a_backup_fails_if_the_named_accounts_of_the_application_are_missing(
+    run: Run, net: Network
+) -> None:
+    write_record(DiskFiles("."), ChildrenRecord(accounts=True))
+    outcome = run(*A, "backup-app", "staged", NUN_DBS_DIR=".", ACCOUNTS_DATA="elsewhere")
+    assert (outcome.status, "elsewhere" in outcome.err) == (1, True)
