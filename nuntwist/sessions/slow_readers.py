@@ -116,9 +116,12 @@ class SlowReaders:
 
     def _cut_off(self, session: Session, limit: int, of_all: str = "") -> None:
         self._counters.watchers_closed += 1
+        cause = "the client reads too slowly for the keys it watches"
+        if session.output.held and not session.output.is_full:
+            cause = "they wait for a flush of the log, or for a majority"
         self._logger.warn(
-            "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; the client"
-            " reads too slowly for the keys it watches",
+            "closed {peer}: {unsent} bytes wait for it, the limit is {limit}{of_all}; {cause}",
+            cause=cause,
             peer=session.identity.peer,
             unsent=session.output.unsent,
             limit=limit,

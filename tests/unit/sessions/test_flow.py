@@ -5,6 +5,8 @@ from __future__ import annotations
 from itertools import permutations
 from unittest import mock
 
+from twisted.logger import capturedLogs, formatEvent
+
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
 from nuntwist.protocol.classic.encoding import LINES
@@ -49,6 +51,16 @@ def test_output_keeps_its_order_with_all_parts_of_the_queue_in_use() -> None:
     assert sent == b"ready held current parked"
     assert session.output.direct
     assert session.output.unsent == 0
+
+
+def test_the_log_does_not_blame_a_client_for_held_output() -> None:
+    limits = Limits()
+    delivery = Delivery(limits, Counters(), mock.Mock())
+    session, _ = connected()
+    with capturedLogs() as events:
+        delivery.add_event([session], bytes(limits.output_limit + 1), index=1)
+        delivery.send_batch(visible=0, last=1)
+    assert formatEvent(events[0]).endswith("they wait for a flush of the log, or for a majority")
 
 
 def test_sessions_in_the_same_batch_each_wait_for_their_own_log_index() -> None:
