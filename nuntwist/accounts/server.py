@@ -58,6 +58,8 @@ def serve(
     from nuntwist.accounts.guards import limit_requests
 
     _set_up_database(on_waiting)
+    if not (settings.CONFIG.is_development or "ACCOUNTS_SIGN_UP" in os.environ):
+        _logger.warning("Anybody can sign up, because ACCOUNTS_SIGN_UP is not set.")
     application = serve_static_files(limit_requests(django))
     server = _listen(application, settings.CONFIG.address, listener)
     print(f"The accounts server listens on {_address_of(server)}.", flush=True)

@@ -89,8 +89,10 @@ def test_production_creates_its_accounts_only_when_it_knows_who_may_sign_up(tmp_
     assert result.stderr.startswith("Set ACCOUNTS_SIGN_UP to say who may create an account")
     # The second start is that of an existing installation.
     for setting in (["ACCOUNTS_SIGN_UP=closed"], []):
-        with running(tmp_path, [*production, *setting, *COMMAND]) as (_, address):
-            assert address.startswith("127.0.0.1:")
+        with running(tmp_path, [*production, *setting, *COMMAND]) as (child, _):
+            child.terminate()
+            assert ("Anybody can sign up" in child.stderr.read()) == (not setting)
+            assert child.wait() == 0
 
 
 def test_a_password_is_set_from_standard_input_while_the_server_runs(tmp_path: Path) -> None:

@@ -22,7 +22,8 @@ RULES = f"""
 
 [keys."notes/{{user}}/{{id}}"]
 list = "{{user}}"
-write = "{{user}}"
+create = "{{user}}"
+delete = "{{user}}"
 created = "at"
 rate = "10/second"
 schema.type = "object"
@@ -44,7 +45,7 @@ def test_the_page_moves_more_keys_than_its_rate_allows_at_once(
     (folder / "public/index.html").write_text("<!doctype html><title>Notes</title>")
     connecting = block(GUIDE, "js", "Connect from the page")
     moving = block(GUIDE, "js", "Move the keys of anonymous users")
-    (folder / "public/app.js").write_text(f"{connecting}{moving}export {{ db }};")
+    (folder / "public/app.js").write_text(connecting + moving)
     with Dev(folder) as dev, browser.new_context() as context:
         context.set_default_timeout(SECONDS * 1000)
         page = context.new_page()
@@ -57,9 +58,13 @@ def test_the_page_moves_more_keys_than_its_rate_allows_at_once(
             dev.edit("rules.toml", ANONYMOUS, "accounts = {}", prints="Reloaded")
             dev.edit("rules.toml", "accounts =", f"{ANONYMOUS}\naccounts =", prints="Reloaded")
         page.reload()
-        user = page.evaluate("import('/app.js').then(({ db }) => db.ready.then(() => db.user))")
-        assert user.startswith("account:")
+        user = page.evaluate("fetch('/accounts/token', { method: 'POST' }).then((r) => r.json())")[
+            "user"
+        ]
         with connect(dev.url, "app", user="nun", token=ensure_password(password_file())) as admin:
+            # An earlier visit has ended between the two writes of a move.
+            admin.set(f"notes/{user}/00", {"number": 0})
+            page.add_script_tag(url="/app.js", type="module")
             wait_until(lambda: admin.count(f"notes/{former}/*") == 0, "the move")
             moved = admin.query(f"notes/{user}/*")
         assert [note["number"] for note in moved.values()] == list(range(30))
