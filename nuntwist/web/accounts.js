@@ -215,13 +215,15 @@ export class Accounts {
       const grant = this.#grant;
       if (!grant || (data.user === grant.user && data.guest === grant.guest)) return;
       if (grant.guest) storeItem(FLUSHED_ITEM, null);
-      location.reload();
+      // A guest who has signed up keeps the user id, and so may stay for a pending write.
+      if (data.user === grant.user) location.reload();
+      else this.#endAndReload();
     };
     this.#resends = new BroadcastChannel("accounts resend");
     this.#resends.onmessage = () => this.#request?.abort(RESEND);
     // Reload a page that the browser restores from its back/forward cache, because the user may
     // have signed out meanwhile.
-    addEventListener("pageshow", ({ persisted }) => persisted && location.reload());
+    addEventListener("pageshow", ({ persisted }) => persisted && this.#endAndReload());
   }
 
   /** The verified email address of the account, in lower case; null for a guest. Until the accounts
@@ -283,8 +285,19 @@ export class Accounts {
     await post("/accounts/delete", { user: this.#db.user ?? "" });
     storeDetails(LOADING);
     location.hash = "";
-    location.reload();
+    this.#endAndReload();
   };
+
+  /** End the session before the reload, which a `beforeunload` handler lets the user cancel. */
+  #endAndReload() {
+    Reflect.get(this.#db, Symbol.for("nuntwist.abandon"))();
+    this.#grant = undefined;
+    this.#issued = 0;
+    this.#expires = 0;
+    this.#setState(LOADING);
+    // The listeners of the state run in microtasks, and must clear the page before the browser asks.
+    setTimeout(() => location.reload());
+  }
 
   /** Return until when the last token is reused, as `Date.now()` counts. */
   #reuseUntil() {

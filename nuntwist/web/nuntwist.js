@@ -17,7 +17,7 @@ import { Uploads } from "./uploads.js";
 import { Users } from "./users.js";
 import { checked, copyOf, isObject, levelsOf, REMOVE } from "./values.js";
 import { CONDITIONS, COUNT_OPTIONS, QUERY_OPTIONS, refusePattern, WRITE } from "./values.js";
-import { REPORT_WRITE, requireFinalStar, TRACK_WRITE } from "./values.js";
+import { ABANDON, REPORT_WRITE, requireFinalStar, TRACK_WRITE } from "./values.js";
 import { Watches } from "./watches.js";
 import { checkOperation } from "./write_kinds.js";
 
@@ -238,6 +238,7 @@ export class Database {
     }
     methods[TRACK_WRITE] = this.#trackWrite.bind(this);
     methods[REPORT_WRITE] = this.#report.bind(this);
+    methods[ABANDON] = this.#abandon.bind(this);
     const names =
       "database url token user getToken persist outbox storage WebSocket getRandomValues";
     checked({ database: settings?.database }, settings, names);
@@ -863,6 +864,17 @@ export class Database {
     this.#setUser(this.user, this.roles);
     // The application's callbacks may have closed the database.
     if (!this.#session.connection.ended) this.#setStatus("connecting");
+  }
+
+  /** Close the database, and leave nothing of its user on the page: `user` becomes undefined, and
+   * each watch is called with an empty result. Stored writes stay for the next page. */
+  #abandon() {
+    if (this.status === "closed") return;
+    this.#session.requests.releaseThrottled();
+    this.#changeUser(false);
+    this.close();
+    // The pending writes fail only in a microtask, but a `beforeunload` handler may run at once.
+    this.#showPending(0);
   }
 
   /** @param {string | null | undefined} user @param {string[]} roles */

@@ -9,6 +9,8 @@ export const REMOVE = Symbol("remove");
 export const TRACK_WRITE = Symbol.for("nuntwist.trackWrite");
 /** Names the internal method with which `Accounts` reports a failed write of the former guest. */
 export const REPORT_WRITE = Symbol.for("nuntwist.reportWrite");
+/** The method with which `Accounts` closes a database whose user may have left. */
+export const ABANDON = Symbol.for("nuntwist.abandon");
 
 /** Generate 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http.
  * @param {(bytes: any) => unknown} [fill] replaces `crypto.getRandomValues` */

@@ -4,6 +4,8 @@ export declare const REMOVE: unique symbol;
 export declare const TRACK_WRITE: unique symbol;
 /** Names the internal method with which `Accounts` reports a failed write of the former guest. */
 export declare const REPORT_WRITE: unique symbol;
+/** The method with which `Accounts` closes a database whose user may have left. */
+export declare const ABANDON: unique symbol;
 /** Generate 32 random hexadecimal digits. `crypto.randomUUID` is missing on plain http.
  * @param {(bytes: any) => unknown} [fill] replaces `crypto.getRandomValues` */
 export declare const random: (fill?: (bytes: any) => unknown) => string;

@@ -20,6 +20,8 @@ class Browser {
   counts = { check: 0, token: 0, abortedToken: 0, socket: 0 };
   writes = [];
   routes = [];
+  channels = [];
+  sockets = [];
   document = { visibilityState: "visible", cookie: "" };
   now = 0;
 
@@ -31,7 +33,7 @@ class Browser {
     t.mock.method(console, "warn", () => {});
     this.errors = t.mock.method(console, "error", () => {}).mock;
     const items = new Map();
-    const channels = [];
+    const { channels } = this;
     this.events = new EventTarget();
     const globals = {
       isSecureContext: true,
@@ -79,11 +81,12 @@ class Browser {
   }
 
   #socketClass() {
-    const { counts, delays, writes } = this;
+    const { counts, delays, sockets, writes } = this;
     const isSilent = () => this.isSilent;
     return class {
       constructor() {
         counts.socket++;
+        sockets.push(this);
         if (!isSilent()) setTimeout(() => this.onopen(), delays.socket);
       }
       send(text) {
@@ -385,4 +388,47 @@ test("a first visit with slow storage is ready only when db.user is set", async 
   accounts.db.ready.then(() => (userWhenReady = accounts.db.user));
   await browser.wait(60);
   assert.deepEqual([userWhenReady, accounts.state.status], ["guest", "guest"]);
+});
+
+const RELOADS = {
+  "a sign-out in another tab": (browser) => browser.channels[0].onmessage({ data: { user: "next", guest: true } }),
+  "a return from the back/forward cache": (browser) =>
+    browser.events.dispatchEvent(Object.assign(new Event("pageshow"), { persisted: true })),
+  "a deletion": (_browser, accounts) => void accounts.delete(),
+};
+for (const [cause, begin] of Object.entries(RELOADS)) {
+  test(`after ${cause}, the session ends although the reload is cancelled`, async (t) => {
+    const browser = new Browser(t);
+    browser.signIn("ann");
+    const { accounts, db } = browser.open();
+    const seen = [];
+    db.watch("secret", (value) => seen.push(value));
+    await browser.wait(1);
+    db.update("other", () => new Promise(() => {})).catch(() => {});
+    browser.sockets[0].onmessage({
+      data: JSON.stringify({ method: "changes", params: { position: "1-2-0", changes: [{ key: "secret", value: 1, version: "2" }] } }),
+    });
+    await browser.wait(1);
+    assert.deepEqual([seen.at(-1), db.pending], [1, 1]);
+    const atReload = [];
+    location.reload = () => atReload.push([seen.at(-1), db.user, db.status, db.pending, accounts.state.status, accounts.email]);
+    begin(browser, accounts);
+    await browser.wait(1);
+    assert.deepEqual(atReload, [[undefined, undefined, "closed", 0, "loading", null]]);
+    assert.deepEqual([browser.counts.token, accounts.state.status], [1, "loading"]);
+    browser.grant = { user: "next", guest: true };
+    const token = accounts.getToken();
+    await browser.wait(1);
+    assert.equal(await token, "next");
+  });
+}
+
+test("a guest who signs up in another tab keeps the session until the reload", async (t) => {
+  const browser = new Browser(t);
+  const { db } = browser.open();
+  await browser.wait(1);
+  const atReload = [];
+  location.reload = () => atReload.push(db.status);
+  browser.channels[0].onmessage({ data: { user: "guest", guest: false } });
+  assert.deepEqual(atReload, ["online"]);
 });
