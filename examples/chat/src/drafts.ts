@@ -5,14 +5,16 @@
 //
 // The drafts belong to one user id. They are shown when the client knows that this is still its user,
 // and are discarded when another user follows. What is typed before then goes to the user who is found.
+// That early text has no known author, so it is never stored.
 import { useState, useSyncExternalStore } from "react";
 import { db } from "./db";
 
 type Drafts = Record<string, string | undefined>;
-type StoredDrafts = Drafts & { owner?: typeof db.user; early?: Drafts };
+type StoredDrafts = Drafts & { owner?: typeof db.user };
 
-// Stored drafts that name no owner are those of the last visit's user.
-let { owner = db.user, early = {}, ...owned } = readDrafts();
+// Stored drafts that name no owner are those of the last visit's user, or else nobody's.
+let { owner = db.user ?? "", ...owned } = readDrafts();
+let early: Drafts = {};
 let isOwnerPresent = false;
 const currentDrafts = (): Drafts => (isOwnerPresent ? owned : early);
 const listeners = new Set<() => void>();
@@ -30,7 +32,7 @@ export function replaceDrafts(next: Drafts) {
   else early = next;
   for (const listener of listeners) listener();
   try {
-    sessionStorage.setItem("drafts", JSON.stringify({ owner, early, ...owned }));
+    sessionStorage.setItem("drafts", JSON.stringify({ owner, ...owned }));
   } catch (error) {
     console.warn(error);
   }
@@ -45,7 +47,7 @@ async function followUser() {
   if (isOwnerPresent || ready !== db.ready) return; // The user has changed again.
   const older: Drafts = db.user === owner ? owned : {};
   const newer = early;
-  owner = db.user;
+  owner = db.user ?? null;
   isOwnerPresent = true;
   early = {};
   replaceDrafts(newer);
@@ -111,7 +113,8 @@ db.on("error", (_error, { method, params }) => {
   else if (value?.name) giveBack(`${kind}/`, value.name);
 });
 
-// Some browsers cannot store pending writes, so ask before the page is left.
+// Early text is not stored, and some browsers cannot store pending writes, so ask before the page is left.
 addEventListener("beforeunload", (event) => {
-  if (db.pending && !db.durable) event.preventDefault();
+  const hasEarlyText = !isOwnerPresent && hasDrafts();
+  if (hasEarlyText || (db.pending && !db.durable)) event.preventDefault();
 });

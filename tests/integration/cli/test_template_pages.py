@@ -156,8 +156,6 @@ def test_a_note_stays_in_the_form_until_the_user_is_known_and_is_added_once(
     submit(page, NOTE, "milk")
     expect(field).not_to_be_editable()
     expect(page.get_by_text("You are a guest.")).to_be_hidden()
-    page.reload()
-    expect(field).to_have_value("milk")
     page.get_by_role("button", name="Add").dblclick()
     network.switch("open")
     expect(field).to_have_value("")
@@ -339,6 +337,21 @@ def test_a_page_that_loads_shows_no_draft_until_it_knows_the_user(
     expect(page.get_by_text("You are a guest.")).to_be_visible()
     expect(page.get_by_role("alert")).not_to_be_empty()
     expect(field).to_have_value("mine")
+    expect_no_trace(page, "secret")
+
+
+def test_text_of_an_unknown_user_does_not_outlive_the_page(
+    page: Any, site: Site, network: FaultProxy
+) -> None:
+    network.switch("delays")
+    page.goto(site.dev.url)
+    page.get_by_label(NOTE).click()
+    page.get_by_label(NOTE).fill("secret")
+    questions: list[str] = []
+    page.on("dialog", lambda dialog: (questions.append(dialog.type), dialog.accept()))
+    page.reload()
+    assert questions == ["beforeunload"]
+    expect(page.get_by_label(NOTE)).to_have_value("")
     expect_no_trace(page, "secret")
 
 

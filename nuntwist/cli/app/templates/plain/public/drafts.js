@@ -2,12 +2,14 @@
 //
 // A draft belongs to one user id. It is shown when the client knows that this is still its user, and
 // is discarded when another user follows. What is typed before then goes to the user who is found.
+// That early text has no known author, so it is never stored.
 const EMPTY = { text: "", unsaved: [] };
 
 /** Return the functions that read and change a draft. `onChange` gets each new state. */
 export function keepDraft(db, name, onChange) {
-  // A stored draft that names no owner is that of the last visit's user.
-  let { owner = db.user, early = EMPTY, ...owned } = readDraft(name) ?? EMPTY;
+  // A stored draft that names no owner is that of the last visit's user, or else nobody's.
+  let { owner = db.user ?? "", ...owned } = readDraft(name) ?? EMPTY;
+  let early = EMPTY;
   let isOwnerPresent = false;
   let firstUser = db.user;
   const get = () => (isOwnerPresent ? owned : early);
@@ -16,7 +18,7 @@ export function keepDraft(db, name, onChange) {
     const draft = { text, unsaved: unsaved.filter(Boolean) };
     if (isOwnerPresent) owned = draft;
     else early = draft;
-    storeDraft(name, { owner, early, ...owned });
+    storeDraft(name, { owner, ...owned });
     onChange(draft);
   }
 
@@ -49,6 +51,11 @@ export function keepDraft(db, name, onChange) {
     set(newer.text, [...older.unsaved, ...newer.unsaved]);
     giveBack(older.text, owner);
   }
+
+  // Leaving the page would lose the early text, so ask first.
+  addEventListener("beforeunload", (event) => {
+    if (early.text || early.unsaved.length) event.preventDefault();
+  });
 
   const onUser = () => followUser().catch(console.warn);
   db.on("user", onUser);

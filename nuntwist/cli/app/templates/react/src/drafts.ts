@@ -2,11 +2,12 @@
 //
 // A draft belongs to one user id. It is shown when the client knows that this is still its user, and
 // is discarded when another user follows. What is typed before then goes to the user who is found.
+// That early text has no known author, so it is never stored.
 import { useSyncExternalStore } from "react";
 import { db } from "./db";
 
 type Draft = { text: string; unsaved: string[] };
-type StoredDraft = Draft & { owner?: typeof db.user; early?: Draft };
+type StoredDraft = Draft & { owner?: typeof db.user };
 
 const EMPTY: Draft = { text: "", unsaved: [] };
 const lastVisitUser = db.user;
@@ -20,8 +21,9 @@ export function useDraft(name: string) {
 }
 
 function keepDraft(name: string) {
-  // A stored draft that names no owner is that of the last visit's user.
-  let { owner = lastVisitUser, early = EMPTY, ...owned } = readDraft(name) ?? (EMPTY as StoredDraft);
+  // A stored draft that names no owner is that of the last visit's user, or else nobody's.
+  let { owner = lastVisitUser ?? "", ...owned } = readDraft(name) ?? (EMPTY as StoredDraft);
+  let early = EMPTY;
   let isOwnerPresent = false;
   let firstUser = lastVisitUser;
   const listeners = new Set<() => void>();
@@ -40,7 +42,7 @@ function keepDraft(name: string) {
     const draft = { text, unsaved: unsaved.filter(Boolean) };
     if (isOwnerPresent) owned = draft;
     else early = draft;
-    storeDraft(name, { owner, early, ...owned });
+    storeDraft(name, { owner, ...owned });
     notify();
   }
 
@@ -67,12 +69,17 @@ function keepDraft(name: string) {
     if (isOwnerPresent || ready !== db.ready) return; // The user has changed again.
     const older = db.user === owner ? owned : EMPTY;
     const newer = early;
-    owner = db.user;
+    owner = db.user ?? null;
     isOwnerPresent = true;
     early = EMPTY;
     set(newer.text, [...older.unsaved, ...newer.unsaved]);
     giveBack(older.text, owner);
   }
+
+  // Leaving the page would lose the early text, so ask first.
+  addEventListener("beforeunload", (event) => {
+    if (early.text || early.unsaved.length) event.preventDefault();
+  });
 
   const onUser = () => followUser().catch(console.warn);
   db.on("user", onUser);
