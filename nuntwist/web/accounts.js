@@ -15,6 +15,8 @@ import { connect, NuntwistError } from "./nuntwist.js";
  *   field and the next two are those of the last visit.
  * @property {string | null} name The user's name at GitHub or Google, if there is one.
  * @property {string | null} picture The URL of the user's picture there.
+ * @property {boolean} [passwords] Whether the accounts server has passwords on. It is undefined until
+ *   the server has said so.
  */
 /** The user of the last token, and the `changeMark` from before its request. `marksChanges` is
  * missing if the server does not set that cookie, whose value then proves nothing.
@@ -163,7 +165,7 @@ export class Accounts {
   /** The latest response of `/accounts/token`. `previous` is the guest that this browser used
    * before it signed in.
    * @type {{token: string, user: string, guest: boolean, email?: string | null,
-   *   name?: string | null, picture?: string | null,
+   *   name?: string | null, picture?: string | null, passwords?: boolean,
    *   previous?: {token: string, user: string}} | undefined} */
   #grant;
   #issued = 0;
@@ -389,8 +391,9 @@ export class Accounts {
       return;
     }
     if (grant.user !== this.#db.user) return;
-    const { email = null, name = null, picture = null } = grant;
-    this.#setState({ status: grant.guest ? "guest" : "signed-in", email, name, picture });
+    const { email = null, name = null, picture = null, passwords } = grant;
+    const status = grant.guest ? "guest" : "signed-in";
+    this.#setState({ status, email, name, picture, passwords });
     storeDetails(this.#state);
     if (grant.previous) this.#flushGuest(grant.previous);
   }

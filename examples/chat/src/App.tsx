@@ -59,6 +59,12 @@ function Welcome() {
   );
 }
 
+/** An existing account is another user, who does not get the guest's drafts. */
+function onSignIn(event: SyntheticEvent) {
+  if (!hasDrafts()) return;
+  if (!confirm("Your text is not saved yet, and does not move to an existing account. Sign in anyway?")) event.preventDefault();
+}
+
 /** Signing out erases what the browser has stored, including drafts and pending writes. */
 function onSignOut(event: SyntheticEvent) {
   if (!db.pending && !hasDrafts()) return;
@@ -74,7 +80,7 @@ function AccountLinks({ accounts }: { accounts: Accounts<Schema> }) {
   const query = new URLSearchParams({ next: location.pathname + location.hash });
   return (
     <p>
-      You are a guest. <a href={`/accounts/login/?${query}`}>Sign in</a> to use the chat on every device.
+      You are a guest. <a href={`/accounts/login/?${query}`} onClick={onSignIn}>Sign in</a> to use the chat on every device.
       A new account keeps your rooms, but they do not move to an existing one.
     </p>
   );

@@ -18,6 +18,11 @@ export type AccountState = {
      * The URL of the user's picture there.
      */
     picture: string | null;
+    /**
+     * Whether the accounts server has passwords on. It is undefined until
+     * the server has said so.
+     */
+    passwords?: boolean;
 };
 export type Confirmation = {
     user: string;

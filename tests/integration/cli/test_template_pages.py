@@ -63,6 +63,8 @@ def site(
     with_short_notes = rules.read_text().replace("maxLength = 280", "maxLength = 10")
     bans = 'banned = ["exists deleted/{me}", "exists bans/{me}"]'
     rules.write_text(re.sub("banned = .*", bans, with_short_notes))
+    if options:
+        (project / ".env").write_text("ACCOUNTS_PASSWORDS=on\n")
     with Dev(project) as dev:
         (token,) = re.findall(r"for back ends: (\S+)", dev.printed())
         with connect(dev.url, "app", token=token) as db:
@@ -207,7 +209,7 @@ def test_all_of_500_notes_are_reachable_and_the_own_can_be_deleted(page: Any, si
 
 
 @with_accounts
-def test_a_sign_out_asks_before_it_discards_text(
+def test_a_sign_in_and_a_sign_out_ask_before_they_discard_text(
     page: Any, site: Site, network: FaultProxy
 ) -> None:
     questions: list[str] = []
@@ -216,10 +218,14 @@ def test_a_sign_out_asks_before_it_discards_text(
         questions.append(dialog.message)
         dialog.dismiss()
 
-    page.on("dialog", decline)
     open_with_a_note(page, site)
     page.get_by_label(NOTE).fill("typed")
+    page.once("dialog", decline)
+    page.get_by_role("link", name="Sign in").click()
+    assert questions.pop().endswith("Sign in anyway?")
+    page.once("dialog", lambda dialog: dialog.accept())
     sign_in(page, "ann@example.com", printed_codes(site.dev))
+    page.on("dialog", decline)
     expect(page.get_by_label(NOTE)).to_have_value("typed")
     sign_out = page.get_by_role("link", name="Sign out")
     sign_out.click()
@@ -373,6 +379,22 @@ def test_text_that_is_typed_during_the_start_overwrites_no_draft(
 
 
 @with_accounts
+def test_the_password_link_is_shown_only_if_it_opens_the_form(page: Any, site: Site) -> None:
+    page.goto(site.dev.url)
+    sign_in(page, "fay@example.com", printed_codes(site.dev))
+    page.get_by_role("link", name="Password").click()
+    expect(page.get_by_role("heading", name="Choose a password")).to_be_visible()
+
+    def turn_passwords_off(route: Any) -> None:
+        route.fulfill(json=route.fetch().json() | {"passwords": False})
+
+    page.route("**/accounts/token", turn_passwords_off)
+    page.goto(site.dev.url)
+    expect(page.get_by_role("link", name="Devices")).to_be_visible()
+    expect(page.get_by_role("link", name="Password")).to_be_hidden()
+
+
+@with_accounts
 def test_a_phone_fits_the_account_and_learns_of_its_deletion(page: Any, site: Site) -> None:
     page.set_viewport_size({"width": 320, "height": 640})
     open_with_a_note(page, site)
@@ -388,8 +410,6 @@ def test_a_phone_fits_the_account_and_learns_of_its_deletion(page: Any, site: Si
     page.reload()
     expect(page.get_by_role("heading", name=f"From {email}")).to_be_visible()
     assert page.evaluate("document.documentElement.scrollWidth") == 320
-    password = page.get_by_role("link", name="Password")
-    expect(password).to_have_attribute("href", "/accounts/password/")
     page.get_by_role("link", name="Devices").click()
     expect(page.get_by_role("heading", name="Sessions")).to_be_visible()
     page.get_by_role("link", name="Back to Notes").click()

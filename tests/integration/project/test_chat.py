@@ -594,7 +594,7 @@ def with_accounts(public: Path, tmp_path_factory: pytest.TempPathFactory) -> Pat
     return project
 
 
-def test_with_accounts_a_sign_out_asks_before_it_discards_a_draft(
+def test_with_accounts_a_sign_in_and_a_sign_out_ask_before_they_discard_a_draft(
     with_accounts: Path, browser: Any
 ) -> None:
     with Dev(with_accounts, options=["--db=chat"]) as dev, browser.new_page() as page:
@@ -604,6 +604,12 @@ def test_with_accounts_a_sign_out_asks_before_it_discards_a_draft(
         page.evaluate("navigator.serviceWorker.ready.then(() => {})")
         page.reload()
         page.get_by_label("Your name").fill("Ann")
+        # The tab stores one user's drafts, and has no place for text of an unknown author.
+        stored = page.evaluate("JSON.parse(sessionStorage.drafts)")
+        assert sorted(stored) == ["owner", "users/"]
+        page.once("dialog", lambda dialog: dialog.dismiss())
+        follow(page, "Sign in")
+        page.once("dialog", lambda dialog: dialog.accept())
         sign_in(page, "ann@example.com", printed_codes(dev))
         expect(page.get_by_label("Your name")).to_have_value("Ann")
         page.once("dialog", lambda dialog: dialog.dismiss())

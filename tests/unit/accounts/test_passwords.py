@@ -54,6 +54,12 @@ def test_a_password_works_only_while_the_option_is_on(server: Server, ann: Brows
     assert SIGN_IN not in Browser("10.0.0.2").get(LOGIN).text
 
 
+def test_a_token_says_whether_passwords_are_on(server: Server, ann: Browser) -> None:
+    assert ann.grant()["passwords"] is True
+    server.configure(passwords=False)
+    assert ann.grant()["passwords"] is False
+
+
 def test_setting_a_password_needs_a_recent_code(server: Server, ann: Browser) -> None:
     server.advance(minutes=10.1)
     unconfirmed = Browser("10.0.0.3")

@@ -14,9 +14,10 @@ accounts.subscribe(showAccount);
 
 // While the status is "loading", the page does not know yet who the user is.
 function showAccount() {
-  const { status, email } = accounts.state;
+  const { status, email, passwords } = accounts.state;
   const isDeleted = status === "signed-in" && isBanned;
   find("#email").textContent = email;
+  find("#password").hidden = !passwords;
   find("#guest").hidden = status !== "guest";
   find("#deleted").hidden = !isDeleted;
   find("#writing").hidden = isDeleted;
@@ -51,6 +52,11 @@ textForm(db, find("#invite"), {
   textOf: ({ params }) => params.name === "invite" && params.args.email,
 });
 
+// An existing account is another user, who does not get the guest's drafts.
+find("#sign-in").addEventListener("click", (event) => {
+  if (!hasUnsentText()) return;
+  if (!confirm("Your text is not saved yet, and does not move to an existing account. Sign in anyway?")) event.preventDefault();
+});
 // Signing out erases what the browser has stored, including drafts and pending writes.
 find("#sign-out").addEventListener("click", (event) => {
   if (!db.pending && !hasUnsentText()) return;

@@ -6,7 +6,7 @@ import { hasUnsentText, TextForm } from "./TextForm";
 
 export function App() {
   // While the status is "loading", the page does not know yet who the user is.
-  const { status: accountStatus, email } = useAccount(accounts);
+  const { status: accountStatus, email, passwords } = useAccount(accounts);
   const { user } = useUser(db);
   const status = useStatus(db);
   const shared = useWatch(db, user ? `shared/${user}/*` : null);
@@ -21,6 +21,12 @@ export function App() {
   useEffect(() => {
     if (status === "online") db.call("accept_invitations").catch(console.warn);
   }, [status, user]);
+
+  // An existing account is another user, who does not get the guest's drafts.
+  function onSignIn(event: SyntheticEvent) {
+    if (!hasUnsentText()) return;
+    if (!confirm("Your text is not saved yet, and does not move to an existing account. Sign in anyway?")) event.preventDefault();
+  }
 
   // Signing out erases what the browser has stored, including drafts and pending writes.
   function onSignOut(event: SyntheticEvent) {
@@ -42,7 +48,7 @@ export function App() {
       <ConnectionProblem />
       {isSignedIn && (
         <p>
-          Signed in as <b>{email}</b>. <a href="/accounts/password/">Password</a> ·{" "}
+          Signed in as <b>{email}</b>. {passwords && <><a href="/accounts/password/">Password</a> · </>}
           <a href="/accounts/sessions/">Devices</a> · <a href="/accounts/logout/" onClick={onSignOut}>Sign out</a>
         </p>
       )}
@@ -53,8 +59,8 @@ export function App() {
       )}
       {accountStatus === "guest" && (
         <p>
-          You are a guest. <a href="/accounts/login/">Sign in</a> to share notes and have them on every device. A new
-          account keeps the notes below, but they do not move to an existing one.
+          You are a guest. <a href="/accounts/login/" onClick={onSignIn}>Sign in</a> to share notes and have them on
+          every device. A new account keeps the notes below, but they do not move to an existing one.
         </p>
       )}
       <section hidden={isDeleted}>
