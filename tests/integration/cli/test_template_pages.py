@@ -209,6 +209,42 @@ def test_all_of_500_notes_are_reachable_and_the_own_can_be_deleted(page: Any, si
 
 
 @with_accounts
+def test_a_list_that_cannot_load_older_notes_offers_them_and_ends_with_its_right(
+    page: Any, site: Site, network: FaultProxy
+) -> None:
+    open_with_a_note(page, site)
+    (key,) = site.db.query("notes/*")
+    site.db.set_many({f"{key}{number:02}": "newer" for number in range(30)})
+    notes = page.get_by_role("listitem")
+    more = page.get_by_role("button", name="Show older notes")
+    expect(notes).to_have_count(20)
+    network.switch("refuses")
+    expect(page.locator("#connection")).not_to_be_empty()
+    more.click()
+    ban = f"bans/{key.split('/')[1]}"
+    site.db.set(ban, True)
+    network.switch("open")
+    page.evaluate("dispatchEvent(new Event('online'))")
+    expect(notes).to_have_count(0)
+    expect(more).to_be_hidden()
+
+    site.db.remove(ban)
+    page.reload()
+    expect(notes).to_have_count(20)
+    network.switch("refuses")
+    page.once("dialog", lambda dialog: dialog.accept())
+    click(page, "Delete")
+    more.click()
+    submit(page, NOTE, "offline")
+    expect(notes).to_have_count(21)
+    expect(more).to_be_visible()
+    network.switch("open")
+    page.evaluate("dispatchEvent(new Event('online'))")
+    expect(notes).to_have_count(31)
+    expect(more).to_be_hidden()
+
+
+@with_accounts
 def test_a_sign_in_and_a_sign_out_ask_before_they_discard_text(
     page: Any, site: Site, network: FaultProxy
 ) -> None:

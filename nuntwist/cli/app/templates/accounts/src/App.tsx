@@ -109,7 +109,7 @@ function Notes({ owner, onDelete }: { owner: string; onDelete?: (key: string) =>
   const list = useLimit();
   const notes = useWatch(db, `notes/${owner}/*`, { reverse: true, limit: list.limit, keepPreviousData: true });
   return (
-    <List {...list}>
+    <List {...list} result={notes}>
       {[...(notes.data ?? [])].map(([key, text]) => (
         <Note key={key} text={text} onDelete={onDelete && (() => onDelete(key))} />
       ))}

@@ -72,7 +72,10 @@ export function noteItem(text, remove) {
 /** Show the first keys of a query in a list, with a button for more. Returns a function that stops it. */
 export function watchList(db, pattern, query, list, itemOf) {
   let shown = 20;
+  let size = 0;
+  let isConfirmed = false;
   let stopWatch = watch();
+  const stopPending = db.on("pending", showButton);
   const more = button("Show older notes", () => {
     shown += 100;
     stopWatch();
@@ -84,14 +87,34 @@ export function watchList(db, pattern, query, list, itemOf) {
   function watch() {
     // One extra key tells whether there are more. A live query has at most 1,000 keys.
     const limit = Math.min(shown + 1, 1000);
-    return db.watch(pattern, { ...query, limit }, (result) => {
-      list.replaceChildren(...[...result].slice(0, shown).map(itemOf));
-      more.hidden = result.size <= shown;
-    });
+    isConfirmed = false;
+    return db.watch(pattern, { ...query, limit }, show, clear);
+  }
+
+  function show(result, _changed, _prefixes, { fromCache }) {
+    list.replaceChildren(...[...result].slice(0, shown).map(itemOf));
+    size = result.size;
+    isConfirmed = !fromCache;
+    showButton();
+  }
+
+  // A watch that is refused at its start has no result to empty, but the list has the previous one.
+  function clear(error) {
+    console.warn(error);
+    list.replaceChildren();
+    size = 0;
+    more.hidden = true;
+  }
+
+  // Only the node can tell that the list is complete.
+  function showButton() {
+    if (size > shown) more.hidden = false;
+    else if (isConfirmed && !db.pending) more.hidden = true;
   }
 
   return () => {
     stopWatch();
+    stopPending();
     list.replaceChildren();
     more.remove();
   };

@@ -35,7 +35,7 @@ export function App() {
         showOutcome={showOutcome}
       />
       <Failure error={failure ?? notes.error ?? die.error} />
-      <List {...list}>
+      <List {...list} result={notes}>
         {[...(notes.data ?? [])].map(([key, { text, author }]) => (
           <Note key={key} text={text} onDelete={author === user ? () => showOutcome(db.remove(key)) : undefined} />
         ))}

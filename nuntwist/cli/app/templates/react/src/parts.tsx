@@ -1,7 +1,7 @@
 // The parts of the page that do not depend on its data: messages, and the pieces of a list.
 import type { NuntwistError } from "nuntwist";
-import { useProblem, useStatus } from "nuntwist/react";
-import { type ReactNode, useEffect, useState } from "react";
+import { useProblem, useStatus, type Watched } from "nuntwist/react";
+import { type ReactNode, useEffect, useState, useSyncExternalStore } from "react";
 import { db } from "./db";
 
 // Why the page is not online. The client keeps trying, and clears the problem when it has connected.
@@ -95,11 +95,22 @@ export function useLimit() {
   return { shown, limit: Math.min(shown + 1, 1000), showMore: () => setShown(shown + 100) };
 }
 
-export function List({ shown, showMore, children }: ReturnType<typeof useLimit> & { children: ReactNode[] }) {
+const onPending = (notify: () => void) => db.on("pending", notify);
+
+type ListProps = ReturnType<typeof useLimit> & { result: Watched<unknown>; children: ReactNode[] };
+
+/** Show the items that were made from a result, with a button for more. */
+export function List({ shown, showMore, result, children }: ListProps) {
+  const pending = useSyncExternalStore(onPending, () => db.pending);
+  const [hadMore, setHadMore] = useState(false);
+  // Only the node can tell that the list is complete.
+  const isUnconfirmed = !result.error && (result.loading || result.fromCache || pending > 0);
+  const hasMore = children.length > shown || (hadMore && isUnconfirmed);
+  if (hasMore !== hadMore) setHadMore(hasMore);
   return (
     <>
       <ul>{children.slice(0, shown)}</ul>
-      <button className="quiet" hidden={children.length <= shown} onClick={showMore}>
+      <button className="quiet" hidden={!hasMore} onClick={showMore}>
         Show older notes
       </button>
     </>
