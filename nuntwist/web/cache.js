@@ -213,20 +213,26 @@ export class Cache {
     clearInterval(timer);
     if (!stored || !this.#copies.has(subscription) || this.#isClosed) return;
     Object.assign(copy, stored);
+    const hasNewerResult = (subscription.cachedTime ?? 0) > copy.time;
     subscription.cachedAt = copy.position;
+    if (!hasNewerResult) subscription.cachedTime = copy.time;
     // If another watch covers the same key and has newer data, keep that value and ignore the
     // cached one.
     /** @param {Subscription} other */
     const isNewer = (other) => {
-      const time = this.#copies.get(other)?.time ?? 0;
+      const time = other.cachedTime ?? 0;
       return other.hasState && other.isLoaded && (!other.cachedAt || time > copy.time);
     };
     /** @param {string} key */
     const isFree = (key) => !state.holdersOf(key).some(isNewer);
     const { fields, window } = copy.entries.get(DETAILS)?.value ?? {};
     const changes = this.#changesOf(copy, isFree);
-    state.markLoaded(subscription, window?.id, fields);
-    state.apply({ changes, windows: window && !state.windowOf(name) ? [window] : [] });
+    if (hasNewerResult) {
+      state.extendInherited(subscription, window, changes);
+    } else {
+      state.markLoaded(subscription, window?.id, fields);
+      state.apply({ changes, windows: window && !state.windowOf(name) ? [window] : [] });
+    }
     const written = pending.written(subscription.pattern);
     pending.rebase(written.filter((key) => this.#has(copy, key) && isFree(key)));
   }

@@ -3,6 +3,7 @@ import { KeyMap } from "./maps.js";
 import type { Cache } from "./cache.js";
 import type { ClientConnection } from "./connection.js";
 import type { CallResult, Changes, Ended, KeyChange, NodeFields } from "./wire.js";
+import type { WindowChange } from "./wire.js";
 export type Subscription = {
     /**
      * Equal subscriptions have the same name. That of a pattern is the pattern.
@@ -44,6 +45,10 @@ export type Subscription = {
      */
     cachedAt?: string;
     /**
+     * When that data was last current, as `Date.now()` counts.
+     */
+    cachedTime?: number;
+    /**
      * A function's probable first result, which the node need not
      * send again.
      */
@@ -66,6 +71,7 @@ export type Window = {
     truncated?: boolean;
     result?: CallResult;
     inheritedLimit?: number;
+    isExtended?: boolean;
 };
 export type StateEvents = {
     /**
@@ -120,6 +126,7 @@ export type StateEvents = {
  * @property {boolean} [isReadingCache]
  * @property {string} [cachedAt] The log position of its data from the cache or from `handOver`, until
  *   the node responds.
+ * @property {number} [cachedTime] When that data was last current, as `Date.now()` counts.
  * @property {CallResult} [expected] A function's probable first result, which the node need not
  *   send again.
  * @property {Subscription[]} [request] The subscriptions of its last `watch` request.
@@ -128,9 +135,10 @@ export type StateEvents = {
 /** The result of a live query. `keys` are in order, and `keySet` has the same keys. A shallow query
  * groups deeper keys by sub-prefix; `prefixes` has the size of each group. The window of a query
  * function has a `result`, and no keys. A window from `handOver` has an `inheritedLimit`, which
- * replaces the limit of its query.
+ * replaces the limit of its query. It `isExtended` once the offline cache has continued it.
  * @typedef {{keys: string[], keySet: Set<string>, prefixes: Map<string, number>,
- *   count?: number, truncated?: boolean, result?: CallResult, inheritedLimit?: number}} Window */
+ *   count?: number, truncated?: boolean, result?: CallResult, inheritedLimit?: number,
+ *   isExtended?: boolean}} Window */
 /** The callbacks of a state.
  * @typedef {object} StateEvents
  * @property {(key: string, subscriptions: Subscription[]) => void} onKey The entry of a key is
@@ -170,7 +178,8 @@ export declare class SubscriptionState {
     /** Whether the node is in the middle of a batch of changes, none of which is applied yet. */
     get isPartial(): boolean;
     /** How many of the `watch` requests, from the first on, are applied. It is -1 until the
-     * subscriptions have resumed, because a write can be acknowledged before that. */
+     * subscriptions have resumed and the inherited results are replaced, because a write can be
+     * acknowledged before that. */
     get appliedCount(): number;
     /** Whether the initial data of a subscription has arrived. @param {string} name */
     has(name: string): boolean;
@@ -205,6 +214,10 @@ export declare class SubscriptionState {
      * limit. Offline they cannot load, and pending writes need a result in which they can be shown.
      * @param {string} name */
     handOver(name: string): void;
+    /** Continue an inherited result with the rows of an older, cached result that sort after it.
+     * @param {Subscription} subscription @param {WindowChange} cached
+     * @param {KeyChange[]} changes the entries of the cached keys */
+    extendInherited({ name, query, id }: Subscription, { keys: cachedKeys, prefixes }: WindowChange, changes: KeyChange[]): void;
     /** Refuse the subscriptions whose right the user has lost.
      * @param {Ended} message */
     revoke({ patterns, error }: Ended): void;

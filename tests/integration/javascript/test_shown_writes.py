@@ -14,6 +14,7 @@ from tests.support.browsers.browser import SECONDS, expect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import pytestmark as pytestmark
 from tests.support.browsers.notes import submit
+from tests.support.browsers.stored import wait_until_stored
 from tests.support.npm import build_react_template
 from tests.support.processes.command_line import nun_db
 from tests.support.processes.dev import Dev
@@ -78,3 +79,52 @@ def test_the_browser_asks_before_it_leaves_a_pending_update(page: Any, dev: Dev)
     page.on("dialog", lambda dialog: dialog.dismiss())
     page.reload()
     assert page.evaluate("window.db") is None
+
+
+@pytest.mark.parametrize("dev", ["plain"], indirect=True)
+def test_with_the_cache_a_larger_limit_takes_back_no_write(page: Any, dev: Dev) -> None:
+    with closing(FaultProxy(dev.port)) as network:
+        page.goto(f"{network.url}/style.css")
+        page.evaluate("""async () => {
+            const { connect } = await import("/nuntwist.js");
+            window.db = connect({ database: "app", persist: true });
+            await db.ready;
+            let stop;
+            window.show = (limit) => {
+                stop?.();
+                window.seen = [];
+                const record = (rows) => seen.push([...rows.values()].map(({ text }) => text));
+                stop = db.watch("notes/*", { order_by: "at", reverse: true, limit }, record);
+            };
+            show(5);
+        }""")
+        page.wait_for_function("seen.length")
+        notes = page.evaluate("seen[0]")
+        wait_until_stored(page, "cache", notes[4])
+        page.evaluate("show(2)")
+        page.wait_for_function("seen.length")
+        # A transaction holds up the cache until the node has responded to the write.
+        page.evaluate("""async () => {
+            const { name } = (await indexedDB.databases()).find(({ name }) => /cache/.test(name));
+            const opening = indexedDB.open(name);
+            await new Promise((resolve) => (opening.onsuccess = resolve));
+            const stores = [...opening.result.objectStoreNames];
+            const store = opening.result.transaction(stores, "readwrite").objectStore(stores[0]);
+            const hold = () => window.isFree || (store.count().onsuccess = hold);
+            hold();
+            window.key = db.newKey("notes/");
+            db.set(key, { text: "new" });
+            show(3);
+            db.get("die").then(() => (window.isFree = true));
+        }""")
+        page.wait_for_function("!db.pending && seen.at(-1)?.length === 3")
+        assert {tuple(rows) for rows in page.evaluate("seen")} == {("new", *notes[:2])}
+
+        network.switch("refuses")
+        page.wait_for_function("db.status === 'offline'")
+        page.evaluate("show(5)")
+        page.wait_for_function("seen.length")
+        assert page.evaluate("seen") == [["new", *notes[:4]]]
+        network.switch("open")
+        page.evaluate("dispatchEvent(new Event('online')), db.remove(key)")
+        assert page.evaluate("seen.at(-1)") == notes
