@@ -20,6 +20,7 @@ from tests.support.browsers.console import (
     check_accessible,
     edit,
     press,
+    push,
     save,
 )
 from tests.support.browsers.console import console as console  # a fixture
@@ -75,13 +76,27 @@ def test_the_tree_finds_prefixes_behind_many_keys(stored: Stored) -> None:
     expect(prefixes).to_have_text(["a1", "z2"])
     stored.client.remove_matching("z/*")
     stored.client.remove("a/1")
-    expect(page.get_by_text("No prefixes here")).to_be_visible()
+    expect(page.get_by_text("No prefixes found")).to_be_visible()
+
+
+def test_the_tree_offers_to_search_the_keys_that_it_does_not_watch(stored: Stored) -> None:
+    stored.run(*(f"set k{n} {n}" for n in range(300)))
+    page = stored.open("data")
+    note = page.locator(".level .hint")
+    expect(note).to_have_text(re.compile("No prefixes found.*new prefixes may be missing"))
+    stored.client.set("k2/1", 1)
+    push(page, "Look again")
+    expect(page.locator(".level a")).to_have_text(["k21"])
+    expect(note).to_contain_text("new prefixes may be missing")
+    stored.client.remove_matching("k*")
+    expect(note).to_have_text("No prefixes here.")
+    expect(page.get_by_role("button", name="Look again")).to_be_hidden()
 
 
 def test_the_tree_says_if_it_has_not_searched_all_keys(stored: Stored) -> None:
     stored.run("set z/1 1", *(f"set k{n} {n}" for n in range(12_000)))
     page = stored.open("data")
-    expect(page.get_by_text("No prefixes so far")).to_be_visible()
+    expect(page.get_by_text("No prefixes found so far")).to_be_visible()
     press(page, "Look further")
     expect(page.locator(".level a")).to_have_text(["z1"])
 

@@ -1,7 +1,8 @@
-// Finds the prefixes of one level of the tree, and keeps them current.
+// Finds the prefixes of one level of the tree.
 //
 // A shallow query lists a level's plain keys among its prefixes, so a window may be full of keys
 // and have no prefix. A search then skips those keys, and a second window begins where it ends.
+// Only the windows are kept current.
 
 import { isCancelled } from "../ui/ui.js";
 import { cursorAfter, firstResponse, watchPage } from "./paging.js";
@@ -10,7 +11,8 @@ import { cursorAfter, firstResponse, watchPage } from "./paging.js";
 /** @import { Page } from "./paging.js" */
 /** The prefixes that were found, each with its number of keys. If `more` is true, keys follow that
  * were not looked at, and `next` returns their cursor. `isSearching` says that the search runs.
- * @typedef {{prefixes: Map<string, number>, more: boolean, isSearching: boolean,
+ * `hasGap` says that skipped keys are not watched, so that a new prefix among them is missed.
+ * @typedef {{prefixes: Map<string, number>, more: boolean, isSearching: boolean, hasGap: boolean,
  *   next: () => Promise<string | undefined>}} Found */
 
 /** How many keys and prefixes a window has. */
@@ -53,7 +55,8 @@ export function watchPrefixes(db, parent, after, { signal, onFound, onError }) {
     const { query, page } = windows[windows.length - 1];
     if (!prefixes.size && page.more && !hasSearched) search();
     const next = () => cursorAfter(db, parent, query, page);
-    onFound({ prefixes, more: page.more, isSearching, next });
+    const hasGap = windows.length > 1 && windows[0].page.more;
+    onFound({ prefixes, more: page.more, isSearching, hasGap, next });
   };
   /** @param {number} place @param {Query} start */
   const watchWindow = (place, start) => {

@@ -9,10 +9,13 @@ import { button, explain, number } from "../ui/ui.js";
 /** @import { Context } from "../views.js" */
 /** @typedef {{item: HTMLElement, count: HTMLElement, life: AbortController}} Branch */
 
+const GAP = "There are too many keys to watch, so new prefixes may be missing.";
+
 /** Say why a level shows no prefix. @param {Found} found @param {boolean} isFirstPart */
-function absenceOf({ more, isSearching }, isFirstPart) {
+function absenceOf({ more, isSearching, hasGap }, isFirstPart) {
   if (isSearching) return "Looking for prefixes…";
-  if (more) return "No prefixes so far. More keys follow.";
+  if (more) return "No prefixes found so far. More keys follow.";
+  if (hasGap) return "No prefixes found.";
   return isFirstPart ? "No prefixes here." : "No further prefixes.";
 }
 
@@ -112,7 +115,9 @@ export class Tree {
         return branch.item;
       });
       arrange(list, items);
-      fill(note, !items.length && absenceOf(found, !cursor));
+      const sentences = [!items.length && absenceOf(found, !cursor), found.hasGap && GAP];
+      fill(note, sentences.filter(Boolean).join(" "));
+      again.hidden = !found.hasGap;
       further.hidden = !found.more || found.isSearching;
       first.hidden = !cursor;
     };
@@ -127,9 +132,11 @@ export class Tree {
     const next = async () => load(await shown.next());
     const further = button("Look further", next, { kind: "quiet", isRepeatable: true });
     const first = button("First", () => load(), { kind: "quiet" });
+    const again = button("Look again", () => load(cursor), { kind: "quiet" });
+    again.hidden = true;
     further.hidden = true;
     first.hidden = true;
     load();
-    return h("div", { class: "level" }, list, note, first, further);
+    return h("div", { class: "level" }, list, note, first, further, again);
   }
 }
