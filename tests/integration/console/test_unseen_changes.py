@@ -94,6 +94,43 @@ def test_a_further_change_behind_the_warning_must_be_acknowledged_too(stored: St
     assert stored.client.get("k") == {}
 
 
+@pytest.mark.parametrize("is_first_change_shown", [True, False])
+def test_a_key_that_keeps_changing_is_overwritten_by_the_second_click(
+    stored: Stored, is_first_change_shown: bool
+) -> None:
+    stored.client.set("k", 1)
+    page = stored.open("data")
+    edit(page, "k").fill("0")
+    for value in range(2, 4 if is_first_change_shown else 3):
+        stored.client.set("k", value, ttl_ms=3_600_000)
+        expect(page.get_by_role("group", name="The new value")).to_have_text(str(value))
+    # From now on, the key changes faster than the editor can read it.
+    page.route("**/keys?*", lambda _: None)
+    stored.client.increment("k")
+    push(page, "Overwrite with mine")
+    expect(page.get_by_role("alert")).to_contain_text("has changed again")
+    stored.client.increment("k")
+    save(page, "Overwrite with mine")
+    assert stored.client.get("k") == 0
+    assert stored.client.expires_at("k") is not None
+
+
+def test_a_key_that_keeps_changing_is_removed_by_one_further_click(stored: Stored) -> None:
+    stored.client.set("k", 1)
+    page = stored.open("data")
+    edit(page, "k")
+    stored.client.increment("k")
+    expect(page.get_by_role("group", name="The new value")).to_have_text("2")
+    expect(page.get_by_role("button", name="Remove anyway")).to_be_hidden()
+    page.route("**/keys?*", lambda _: None)
+    push(page, "Remove")
+    push(page, "Remove key")
+    expect(page.get_by_role("alert")).to_contain_text("Nothing was removed")
+    stored.client.increment("k")
+    save(page, "Remove anyway")
+    assert stored.client.get("k") is None
+
+
 @pytest.mark.parametrize(("is_ephemeral", "choice"), [(False, "after"), (True, "never")])
 def test_a_key_that_had_a_lifetime_is_created_again_only_with_a_chosen_ttl(
     stored: Stored, is_ephemeral: bool, choice: str
@@ -293,6 +330,8 @@ def test_a_user_that_has_changed_behind_a_dialog_is_left_alone(
 def test_a_list_does_not_move_another_button_under_the_pointer(stored: Stored) -> None:
     stored.admin.create_user(stored.name, "bob", "secret", "r a")
     page = stored.open("access", "tab=users")
+    # The clock stands still, so that the pointer has only just moved.
+    page.evaluate("() => { const now = performance.now(); performance.now = () => now; }")
     page.get_by_role("button", name="Remove bob").hover()
     stored.admin.create_user(stored.name, "ann", "secret", "r a")
     poll(page)
@@ -301,6 +340,18 @@ def test_a_list_does_not_move_another_button_under_the_pointer(stored: Stored) -
     page.mouse.down()
     page.mouse.up()
     expect(page.get_by_role("dialog")).to_contain_text("Remove the user bob?")
+    poll(page)
+    expect(page.locator("td").get_by_text("ann", exact=True)).to_be_visible()
+
+
+def test_a_list_stays_current_under_a_resting_pointer(stored: Stored) -> None:
+    stored.admin.create_user(stored.name, "bob", "secret", "r a")
+    page = stored.open("access", "tab=users")
+    page.get_by_role("button", name="Remove bob").hover()
+    page.evaluate(
+        "() => { const later = performance.now() + 4000; performance.now = () => later; }"
+    )
+    stored.admin.create_user(stored.name, "ann", "secret", "r a")
     poll(page)
     expect(page.locator("td").get_by_text("ann", exact=True)).to_be_visible()
 

@@ -10,6 +10,9 @@ import { badge, clipped, explain, isCancelled, notice, repeat, table } from "../
 /** @import { Child } from "../ui/dom.js" */
 /** @import { Context } from "../views.js" */
 
+/** How long the user counts as aiming at a button after the pointer has last moved on it. */
+const AIMING_MS = 3_000;
+
 /** Run a text protocol command whose arguments have no spaces; returns the response without its
  * first word.
  * @param {Database} db @param {string[]} words @param {AbortSignal} [signal] */
@@ -57,7 +60,10 @@ export function panel(signal, ms, load, draw) {
   let latest = 0;
   /** The button onto which the pointer has moved, until it is clicked. @type {Element | null} */
   let aimedAt = null;
+  let movedAt = 0;
+  const isAiming = () => aimedAt?.matches(":hover") && performance.now() - movedAt < AIMING_MS;
   content.addEventListener("pointermove", (event) => {
+    movedAt = performance.now();
     aimedAt = /** @type {Element} */ (event.target).closest("button");
   });
   content.addEventListener("click", () => {
@@ -85,7 +91,7 @@ export function panel(signal, ms, load, draw) {
     try {
       const data = await load();
       if (turn !== latest) return;
-      if (isPoll && aimedAt?.matches(":hover")) return;
+      if (isPoll && isAiming()) return;
       fill(problem);
       const text = JSON.stringify(data);
       if (text !== shown || hasWithdrawn(content)) redraw(data);

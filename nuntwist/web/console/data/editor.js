@@ -2,9 +2,10 @@
 //
 // It reads and writes JSON text over REST, so long numbers are not rounded. Each write is
 // conditional on the version that the user has opened, until they acknowledge a newer one: by
-// loading it, or by choosing to overwrite it.
+// loading it, or by choosing to overwrite it. A key may change faster than anybody can acknowledge,
+// so after a refusal the user can insist, and the write then applies to any version.
 
-import { change, isUnknown } from "../changes.js";
+import { change, conflict, isUnknown } from "../changes.js";
 import { fill, h, update } from "../ui/dom.js";
 import { indented } from "../ui/json.js";
 import { moment } from "../ui/time.js";
@@ -35,7 +36,8 @@ import { ValueBox } from "./value-box.js";
 const REREAD_MS = 250;
 const NO_TTL = "It has no TTL now.";
 const CHANGED_AGAIN =
-  "Nothing was written, because the key has changed again. Look at the new value first";
+  "Nothing was written, because the key has changed again. " +
+  'If you press "Overwrite with mine" now, it replaces whatever value the key has';
 const LIFETIME_ENDED =
   "Nothing was written, because the key had a lifetime, which has ended with it. Choose a TTL";
 
@@ -57,12 +59,17 @@ export class Editor {
   /** The version that the warning offers to overwrite. It does not follow further changes, which
    * the user may have missed. @type {string | undefined} */
   #offered;
+  /** Whether the user was told that the next overwrite applies to any version. */
+  #mayInsist = false;
+  /** Whether the form is being submitted by a button of the warning. */
+  #isOverwriting = false;
   /** Whether the key has had a TTL, or was ephemeral, since its value was loaded. */
   #hadLifetime = false;
   /** Whether a write of this editor got no response, so that a change may be its own. */
   #mayHaveWritten = false;
   #newerValue = output("The new value");
   #newerExpiry = h("p");
+  #removeAnyway = button("Remove anyway", () => this.#sendRemoval({}), { kind: "danger" });
   #context;
   #key;
   #life = new AbortController();
@@ -240,7 +247,7 @@ export class Editor {
     const title = h("strong", {}, "This key has changed since you opened it.");
     const load = button("Load the new value", () => this.#take(this.#newer ?? null));
     const overwrite = button("Overwrite with mine", () => this.#overwrite());
-    const choices = h("div", { class: "row" }, load, overwrite);
+    const choices = h("div", { class: "row" }, load, overwrite, this.#removeAnyway);
     return notice("warn", title, this.#newerExpiry, this.#newerValue, choices);
   }
 
@@ -254,12 +261,19 @@ export class Editor {
   #overwrite() {
     if (this.#form.ariaBusy) return;
     const newer = this.#newer;
-    if (newer && newer.version !== this.#offered) {
-      this.#offered = newer.version;
-      return showError(this.#form, new Error(CHANGED_AGAIN));
+    if (newer && newer.version !== this.#offered && !this.#mayInsist) {
+      return showError(this.#form, this.#refuseOverwrite());
     }
     this.#base = newer;
+    this.#isOverwriting = true;
     this.#form.requestSubmit();
+    this.#isOverwriting = false;
+  }
+
+  /** Let the next overwrite apply to any version; returns the error that says so. */
+  #refuseOverwrite() {
+    this.#mayInsist = true;
+    return new Error(CHANGED_AGAIN);
   }
 
   /** Make an entry the base, and show its value. @param {Entry} entry */
@@ -267,6 +281,8 @@ export class Editor {
     this.#base = entry;
     this.#hadLifetime = !!entry?.expiry;
     this.#mayHaveWritten = false;
+    this.#mayInsist = false;
+    this.#removeAnyway.hidden = true;
     this.#box.set(entry?.json ?? "{}");
     this.#box.element.inert = false;
     if (this.#key) this.#showBase();
@@ -287,7 +303,7 @@ export class Editor {
       this.#mayHaveWritten ||= isUnknown(error);
       if (error.kind !== "conflict") throw error;
       const why = this.#key ? "the key has changed since you opened it" : "this key exists already";
-      throw new Error(`Nothing was ${method === "set" ? "written" : "removed"}, because ${why}`);
+      throw conflict(`Nothing was ${method === "set" ? "written" : "removed"}, because ${why}`);
     }
   }
 
@@ -297,12 +313,17 @@ export class Editor {
       this.#ttl.focus();
       throw new Error(LIFETIME_ENDED);
     }
-    const condition = this.#base ? { if_version: this.#base.version } : { if_exists: false };
+    const isOverwriting = this.#isOverwriting;
+    this.#mayInsist &&= isOverwriting;
+    const version = this.#mayInsist ? undefined : this.#base?.version;
+    const condition = version ? { if_version: version } : { if_exists: !!this.#base };
     const ttl = {
       keep: { keep_ttl: true },
       after: { ttl_ms: this.#seconds.valueAsNumber * 1000 },
     }[this.#ttl.value];
-    await this.#write("set", { ...ttl, ...condition }, this.#box.get());
+    await this.#write("set", { ...ttl, ...condition }, this.#box.get()).catch((error) => {
+      throw isOverwriting && error.kind === "conflict" ? this.#refuseOverwrite() : error;
+    });
     toast("Saved.");
   }
 
@@ -311,10 +332,18 @@ export class Editor {
     if (!seen) return showError(this.#form, new Error("There is no value to remove"));
     const text = [h("code", {}, this.#key), " and its value are removed. This cannot be undone."];
     if (!(await confirm("Remove this key?", text, "Remove key"))) return;
-    await this.#write("remove", { if_version: seen.version }).then(
-      () => toast("Removed."),
+    await this.#sendRemoval({ if_version: seen.version });
+  }
+
+  /** @param {{if_version?: string}} condition */
+  async #sendRemoval(condition) {
+    try {
+      await this.#write("remove", condition);
+      toast("Removed.");
+    } catch (/** @type {any} */ error) {
+      if (error.kind === "conflict") this.#removeAnyway.hidden = false;
       // A toast would be hidden behind the panel.
-      (error) => showError(this.#form, error),
-    );
+      showError(this.#form, error);
+    }
   }
 }
