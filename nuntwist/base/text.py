@@ -1,13 +1,34 @@
-"""Turns the bytes of a user's file into text. Every reader of such a file uses this module.
+"""Turns the bytes of a user's file into text, and says which characters belong in a line of text.
 
 The client uses it too, so it imports no other part of nuntwist.
 """
 
 from __future__ import annotations
 
+import string
+import unicodedata
+from typing import Final
+
+_JOINERS: Final = "\N{ZWNJ}\N{ZWJ}\N{WORD JOINER}\N{MONGOLIAN VOWEL SEPARATOR}"
+_BREAK_HINTS: Final = "\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}"
+_DIRECTION_MARKS: Final = "\N{LEFT-TO-RIGHT MARK}\N{RIGHT-TO-LEFT MARK}\N{ARABIC LETTER MARK}"
+"""These act like a letter of their direction. Unlike overrides, they cannot reverse a word."""
+_FLAG_TAGS: Final = [chr(0xE0000 + ord(c)) for c in string.digits + string.ascii_lowercase + "\x7f"]
+"""These spell the region in the emoji of a flag such as Scotland's (Unicode, UTS #51)."""
+_FORMATTING: Final = frozenset([*_JOINERS, *_BREAK_HINTS, *_DIRECTION_MARKS, *_FLAG_TAGS])
+
 
 class NotText(ValueError):
     """A file is not UTF-8 text. The message names the file and the line, and quotes nothing."""
+
+
+def is_ordinary(character: str) -> bool:
+    """Whether a character belongs in a line of text, and cannot break the line or control a
+    terminal. ``str.isprintable`` is too strict: it excludes every space but that of ASCII, and the
+    invisible characters that Persian, Thai or emoji need."""
+    if character.isprintable() or character in _FORMATTING:
+        return True
+    return unicodedata.category(character) == "Zs"
 
 
 def decode_text(data: bytes, name: str, first_line: int = 1) -> str:
