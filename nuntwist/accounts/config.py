@@ -318,7 +318,7 @@ def ehlo_name(host: str) -> str:
 
 
 def _mail(given: Mapping[str, str]) -> SplitResult | None:
-    meaning = "print, or a URL such as smtps://USER:PASSWORD@HOST"
+    meaning = "print, or a URL such as smtp+starttls://USER:PASSWORD@HOST"
     text = _required(given, "ACCOUNTS_MAIL", meaning)
     if text == "print":
         return None

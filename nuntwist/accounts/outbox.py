@@ -5,14 +5,20 @@ The queue is in memory. Every e-mail in it has passed rate limits, which bound i
 
 from __future__ import annotations
 
+import errno
 import logging
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 
+from django.conf import settings
 from django.core.mail import EmailMessage
+
+from nuntwist.accounts.config import MAIL_PORTS
 
 SENDING_THREADS = 8
 STOP_SECONDS = 4
 """How long a stop waits for queued e-mails. The process must exit before it is killed."""
+ALTERNATIVE_PORT = 2525
+"""Many mail services offer STARTTLS on this port too, because hosting providers seldom block it."""
 _unsent: set[Future[int]] = set()
 _senders = ThreadPoolExecutor(SENDING_THREADS, thread_name_prefix="outbox")
 _logger = logging.getLogger(__name__)
@@ -33,7 +39,24 @@ def _finish(sending: Future[int]) -> None:
 
 def log_failure(error: BaseException) -> None:
     """Tell the operator that an e-mail was not sent."""
-    _logger.error("An e-mail was not sent: %r. If this repeats, check ACCOUNTS_MAIL.", error)
+    advice = "If this repeats, check ACCOUNTS_MAIL."
+    if _may_be_blocked(error):
+        url = settings.CONFIG.mail
+        port = url.port or MAIL_PORTS[url.scheme]
+        advice += f" Your hosting provider may block port {port}."
+        if port != ALTERNATIVE_PORT:
+            advice += f" Try smtp+starttls://USER:PASSWORD@HOST:{ALTERNATIVE_PORT}."
+    _logger.error("An e-mail was not sent: %r. %s", error, advice)
+
+
+def _may_be_blocked(error: BaseException) -> bool:
+    """Whether an error is one that a firewall causes by dropping packets."""
+    # Only the error of the server's last address is raised. On a machine without IPv6, that error
+    # hides the timeouts of the IPv4 addresses.
+    if isinstance(error, OSError) and error.errno == errno.ENETUNREACH:
+        return True
+    # smtplib reports a timeout on an open connection as a disconnection.
+    return isinstance(error, TimeoutError) or isinstance(error.__context__, TimeoutError)
 
 
 def close() -> None:

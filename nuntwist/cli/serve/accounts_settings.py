@@ -38,7 +38,9 @@ def accounts_environment(of_node: Mapping[str, str]) -> dict[str, str]:
     elif not environment.get("ACCOUNTS_DATA"):
         environment["ACCOUNTS_DATA"] = os.path.join(of_node["NUN_DBS_DIR"], "accounts")
     if environment.get("ACCOUNTS_MAIL", "") in ("", "print"):
-        raise CliError("Set ACCOUNTS_MAIL to a mail server, such as smtps://USER:PASSWORD@HOST.")
+        raise CliError(
+            "Set ACCOUNTS_MAIL to a mail server, such as smtp+starttls://USER:PASSWORD@HOST."
+        )
     _refuse_ignored_sign_up(environment)
     config = accounts_config.read(environment)
     # This includes a trial on a loopback address, whose volume may later serve a public origin.
