@@ -82,7 +82,12 @@ def test_a_file_that_differs_is_replaced_only_by_force(run: Run) -> None:
 
 def test_the_node_is_restarted_with_its_new_unit_before_caddy_gets_its_new_file() -> None:
     script = (TEMPLATES / "install").read_text()
-    steps = ["daemon-reload", "try-restart nuntwist", "/etc/caddy/", "reload-or-restart caddy"]
+    steps = [
+        "daemon-reload",
+        "try-restart nuntwist",
+        "Caddyfile /etc/caddy/\n",
+        "reload-or-restart caddy",
+    ]
     assert sorted(steps, key=script.index) == steps
 
 
