@@ -44,14 +44,43 @@ def password_file(directory: str | None = None) -> Path:
 def ensure_password(path: Path) -> str:
     """Return the local password, after creating it if its file is missing.
 
-    :raise NoLocalPassword: if the file cannot be created, or as :func:`read_password` does.
+    :raise NoLocalPassword: if the file cannot be created, if it would be created in a folder of
+        another user, or as :func:`read_password` does.
     """
     if not os.path.exists(path):
         try:
+            _require_own_folder(path)
             _create(path)
         except OSError as error:
             raise NoLocalPassword(f"{path} cannot be created ({error.strerror})") from None
     return read_password(path)
+
+
+def _require_own_folder(path: Path) -> None:
+    """Raise NoLocalPassword if creating the file could lock another user out of their folder, as
+    root would under ``sudo -E``, which keeps ``HOME`` and ``XDG_CONFIG_HOME``."""
+    home = Path(os.path.expanduser("~"))
+    is_in_home = path.is_relative_to(home / ".config")
+    nearest = next(folder for folder in path.parents if os.path.exists(folder))
+    if is_in_home and os.path.exists(home) and not _is_own(home):
+        foreign = home
+    elif not _is_own(nearest) and not _is_shared(nearest):
+        foreign = nearest
+    else:
+        return
+    raise NoLocalPassword(
+        f"{path} cannot be created ({foreign} belongs to another user; XDG_CONFIG_HOME can name"
+        " a folder of this user instead)"
+    )
+
+
+def _is_own(folder: Path) -> bool:
+    return folder.stat().st_uid == os.geteuid()
+
+
+def _is_shared(folder: Path) -> bool:
+    """Whether root has opened a folder to this user, as with /tmp or a container's volume."""
+    return folder.stat().st_uid == 0 and os.access(folder, os.W_OK)
 
 
 def _create(path: Path) -> None:

@@ -85,6 +85,96 @@ def test_the_file_of_another_user_is_not_used(file: Path, monkeypatch: pytest.Mo
         ensure_password(file)
 
 
+ROOT_USER, ANN = 0, 1000
+
+
+class Folders:
+    """Folders whose owners are faked, so that the tests need no root. The home is ``home``."""
+
+    def __init__(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.base = base
+        self.user = ROOT_USER
+        self.owners: dict[Path, int] = {}
+        monkeypatch.setenv("HOME", str(base / "home"))
+        monkeypatch.delenv("XDG_CONFIG_HOME")
+        monkeypatch.setattr(os, "geteuid", lambda: self.user)
+        monkeypatch.setattr(Path, "stat", lambda path, **_: self._status(path))
+
+    def _status(self, path: Path) -> os.stat_result:
+        status = os.stat(path)
+        return os.stat_result((*status[:4], self.owners.get(path, self.user), *status[5:]))
+
+    def create(self, owners: dict[str, int]) -> None:
+        for name, owner in owners.items():
+            (self.base / name).mkdir(parents=True, exist_ok=True)
+            self.owners[self.base / name] = owner
+
+    def password_file(self, config_home: str | None) -> Path:
+        return password_file(config_home and str(self.base / config_home))
+
+
+@pytest.fixture
+def folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Folders:
+    return Folders(tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize(
+    ("user", "owners", "config_home", "foreign"),
+    [
+        (ROOT_USER, {"home": ANN}, None, "home"),
+        (ROOT_USER, {"home": ANN, "home/.config": ROOT_USER}, None, "home"),
+        (ROOT_USER, {"home": ANN}, "home/.config", "home"),
+        (ROOT_USER, {"home": ANN}, "home/settings/new", "home"),
+        (ROOT_USER, {"home": ROOT_USER, "settings": ANN}, "settings", "settings"),
+        (ANN, {"home": ROOT_USER}, None, "home"),
+    ],
+)
+def test_nothing_is_created_in_a_folder_of_another_user(
+    folders: Folders, user: int, owners: dict[str, int], config_home: str | None, foreign: str
+) -> None:
+    folders.user = user
+    folders.create(owners)
+    with pytest.raises(NoLocalPassword, match=f"/{foreign} belongs to another user; XDG_CONFIG"):
+        ensure_password(folders.password_file(config_home))
+    assert set(folders.base.rglob("*")) == folders.owners.keys()
+
+
+@pytest.mark.parametrize(
+    ("user", "owners", "config_home"),
+    [
+        (ROOT_USER, {"home": ROOT_USER}, None),
+        (ANN, {"home": ANN}, None),
+        (ANN, {".": ROOT_USER}, None),
+        (ROOT_USER, {"home": ANN, "settings": ROOT_USER}, "settings"),
+        (ANN, {"home": ROOT_USER, "home/ann": ANN}, "home/ann"),
+        (ANN, {"home": ROOT_USER, "volume": ROOT_USER}, "volume/new"),
+    ],
+)
+def test_the_file_is_created_in_an_own_or_a_shared_folder(
+    folders: Folders, user: int, owners: dict[str, int], config_home: str | None
+) -> None:
+    folders.user = user
+    folders.create(owners)
+    assert ensure_password(folders.password_file(config_home))
+
+
+def test_a_folder_that_root_has_left_in_the_home_is_named(
+    folders: Folders, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folders.user = ANN
+    folders.create({"home": ANN, "home/.config": ROOT_USER})
+    monkeypatch.setattr(os, "access", lambda *_: False)
+    with pytest.raises(NoLocalPassword, match=r"/\.config belongs to another user"):
+        ensure_password(password_file())
+
+
+def test_an_own_file_is_read_in_the_home_of_another_user(folders: Folders) -> None:
+    folders.user = ANN
+    password = ensure_password(password_file())
+    folders.create({"home": ROOT_USER})
+    assert ensure_password(password_file()) == password
+
+
 @pytest.mark.parametrize(
     ("urls", "is_sent"),
     [
