@@ -32,6 +32,8 @@ const LOGIN_MS = 30_000;
  * age. */
 const REFUSED_MS = 30_000;
 const TIMEOUT_MS = 20_000;
+/** A hidden tab runs its timers up to this late. A later timeout means that the tab was suspended. */
+const TIMER_DELAY_MS = 2_000;
 /** A node that is too busy to refuse a request needs fewer of them. So each timeout in a row adds
  * TIMEOUT_MS to the back-off, up to this time. */
 const LAST_BACK_OFF_MS = 60_000;
@@ -58,6 +60,8 @@ const FLUSHED_ITEM = "account flushed guest";
 const CONFIRMATION_ITEM = "account confirmation";
 /** The reason with which a request for a token is aborted in order to be sent again. */
 const RESEND = "resend";
+/** The reason with which it is aborted when another tab has stolen the lock. */
+const STOLEN = "stolen";
 
 /** Return the value of the cookie that the accounts server replaces at each sign-in and sign-out. */
 const changeMark = () =>
@@ -112,6 +116,46 @@ const post = async (path, fields, request = new AbortController()) => {
       'Whatever "url" says, the server of this page must forward /accounts/* to nun-db dev, serve ' +
       "or accounts. In Next.js, add a rewrite.",
   );
+};
+
+/** Run `work` under the Web Lock that all tabs share, and return its result. A running tab
+ * releases that lock within TIMEOUT_MS, but a suspended one keeps it. So the lock is stolen when no
+ * tab has begun its work for that long.
+ * @param {() => Promise<void>} work
+ * @param {() => void} cancel Ends the work if the lock is stolen. It then runs again, in its turn.
+ * @returns {Promise<void>} */
+const withLock = async (work, cancel, steal = false) => {
+  const waiting = new AbortController();
+  const beginnings = new BroadcastChannel("accounts lock");
+  const startTimer = () => setTimeout(() => waiting.abort(), TIMEOUT_MS);
+  let timer = startTimer();
+  beginnings.onmessage = () => {
+    clearTimeout(timer);
+    timer = startTimer();
+  };
+  /** @type {Promise<void> | undefined} */
+  let result;
+  try {
+    await navigator.locks.request(
+      "accounts",
+      steal ? { steal } : { signal: waiting.signal },
+      () => {
+        beginnings.postMessage(null);
+        result = work();
+        // An error of the work must not be taken for the loss of the lock.
+        return result.catch(() => {});
+      },
+    );
+    return result;
+  } catch (/** @type {any} */ error) {
+    if (error.name !== "AbortError") throw error;
+  } finally {
+    clearTimeout(timer);
+    beginnings.close();
+  }
+  const wasStolen = result !== undefined;
+  if (wasStolen) cancel();
+  return withLock(work, cancel, !wasStolen);
 };
 
 /** @param {string} name @param {string | null} text null removes the item */
@@ -312,7 +356,9 @@ export class Accounts {
 
   #renewWithLock() {
     // Without the lock, two tabs that open at once would each create a guest user.
-    const renewal = navigator.locks?.request("accounts", () => this.#renew()) ?? this.#renew();
+    const renew = () => this.#renew();
+    const cancel = () => this.#request?.abort(STOLEN);
+    const renewal = navigator.locks ? withLock(renew, cancel) : renew();
     return renewal.finally(() => {
       this.#renewal = undefined;
     });
@@ -326,16 +372,22 @@ export class Accounts {
   }
 
   /** Ask for a token. With a valid one as proof, the request passes the newcomers at a busy node.
-   * @returns {Promise<any>} */
+   * @returns {Promise<any>} the response, or undefined if the request must be repeated */
   async #requestToken() {
     const token = this.#grant?.token.slice(0, MAX_PROOF_LENGTH) ?? "";
     const hasProof = Date.now() < this.#expires;
     const request = new AbortController();
     this.#request = request;
+    const deadline = Date.now() + TIMEOUT_MS;
     try {
-      return await post("/accounts/token", hasProof ? { token } : {}, request);
+      const grant = await post("/accounts/token", hasProof ? { token } : {}, request);
+      // A tab that resumes may read its response before it learns that its lock was stolen. The
+      // browser may have another user by then.
+      return Date.now() > deadline ? undefined : grant;
     } catch (/** @type {any} */ error) {
-      if (request.signal.reason === RESEND) return this.#requestToken();
+      if (request.signal.reason === STOLEN) throw error;
+      const wasSuspended = Date.now() > deadline + TIMER_DELAY_MS;
+      if (request.signal.reason === RESEND || wasSuspended) return undefined;
       // Some browsers report a timeout as an abort.
       if (!["TimeoutError", "AbortError"].includes(error.name)) throw error;
       this.#timeouts++;
@@ -344,10 +396,12 @@ export class Accounts {
     }
   }
 
+  /** @returns {Promise<void>} */
   async #renew() {
     const asked = Date.now();
     const mark = changeMark();
     const grant = await this.#requestToken();
+    if (!grant) return this.#renew();
     this.#timeouts = 0;
     this.#grant = grant;
     this.#issued = asked;

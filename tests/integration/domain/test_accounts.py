@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import httpx
@@ -466,6 +467,65 @@ def test_the_sign_out_page_erases_the_cache(open_page: Pages) -> None:
     page.get_by_role("button", name="Sign Out").click()
     page.wait_for_url(re.compile(r"\d/healthz"))
     assert "Confidential" not in page.evaluate(STORED)
+
+
+# With this script, timers of 20 s run only when the test calls `expire()`.
+MANUAL_TIMEOUTS = """{
+    const { setTimeout: set, clearTimeout: clear } = window;
+    const calls = new Map();
+    window.setTimeout = (call, ms, ...rest) => {
+        if (ms !== 20_000) return set(call, ms, ...rest);
+        const timer = set(() => {});
+        calls.set(timer, call);
+        return timer;
+    };
+    window.clearTimeout = (timer) => { calls.delete(timer); clear(timer); };
+    window.expire = () => [...calls].forEach(([timer, call]) => { calls.delete(timer); call(); });
+}"""
+WAITING_TABS = """async () =>
+    (await navigator.locks.query()).pending.filter(({ name }) => name === "accounts").length"""
+
+
+def test_tabs_pass_a_suspended_holder_of_the_lock_and_all_become_one_guest(
+    browser: Any, site: Site
+) -> None:
+    with browser.new_context(base_url=site.origin, ignore_https_errors=True) as context:
+        context.set_default_timeout(SECONDS * 1000)
+        context.add_init_script(MANUAL_TIMEOUTS)
+        errors: list[Any] = []
+        context.on("weberror", lambda error: errors.append(error.error))
+        holder, *others = tabs = [context.new_page() for _ in range(3)]
+        logins: dict[Page, str] = {}
+
+        def record_login(tab: Page, frame: str) -> None:
+            if token := re.search(r'"token":"([^"]+)"', frame):
+                logins[tab] = jwt.decode(token[1], options={"verify_signature": False})["sub"]
+
+        for tab in tabs:
+            record = partial(record_login, tab)
+            tab.on("websocket", lambda socket, record=record: socket.on("framesent", record))
+        held: list[Any] = []
+        holder.route("**/token", lambda route: route.continue_() if held else held.append(route))
+        with holder.expect_request("**/token"):
+            holder.goto("/")
+        debugger = context.new_cdp_session(holder)
+        debugger.send("Debugger.enable")
+        pauses: list[Any] = []
+        debugger.on("Debugger.paused", lambda event: pauses.append(event))
+        holder.evaluate("void setTimeout(() => { debugger; }, 100)")
+        wait_until(lambda: others[0].evaluate("true") and pauses, "the suspension")
+        for tab in others:
+            tab.goto("/")
+        wait_until(lambda: others[0].evaluate(WAITING_TABS) == 2, "the requests for the lock")
+        assert not logins
+
+        for tab in others:
+            tab.evaluate("expire()")
+        wait_until(lambda: others[0].evaluate("true") and len(logins) == 2, "the other tabs")
+        debugger.send("Debugger.disable")
+        wait_until(lambda: holder.evaluate("true") and len(logins) == 3, "the resumed tab")
+        assert len(set(logins.values())) == 1
+        assert not errors
 
 
 def test_other_tabs_follow_a_sign_out(open_page: Pages) -> None:

@@ -9,6 +9,36 @@ Math.random = () => 0.5;
 const STEP_MS = 50;
 const SETTINGS = { url: "https://a", database: "notes" };
 
+/** The Web Locks of a browser, for a single name. */
+class Locks {
+  steals = 0;
+  /** The first request holds the lock. */
+  #queue = [];
+
+  request(_name, { signal, steal }, call) {
+    const request = { ...Promise.withResolvers(), call };
+    const drop = (dropped) => {
+      this.#queue.splice(this.#queue.indexOf(dropped), 1);
+      dropped.reject(new DOMException("", "AbortError"));
+    };
+    signal?.addEventListener("abort", () => this.#queue.indexOf(request) > 0 && drop(request));
+    if (steal) {
+      this.steals++;
+      if (this.#queue.length) drop(this.#queue[0]);
+      this.#queue.unshift(request);
+    } else this.#queue.push(request);
+    if (this.#queue[0] === request) this.#grant(request);
+    return request.promise;
+  }
+
+  async #grant(request) {
+    await Promise.resolve().then(request.call).then(request.resolve, request.reject);
+    if (this.#queue[0] !== request) return;
+    this.#queue.shift();
+    if (this.#queue.length) this.#grant(this.#queue[0]);
+  }
+}
+
 /** A browser with a node behind it. A request that begins while `isSilent` never gets a response. */
 class Browser {
   isSilent = false;
@@ -54,6 +84,9 @@ class Browser {
         postMessage(data) {
           if (this.name === "accounts") return;
           for (const other of channels) if (other !== this && other.name === this.name) other.onmessage({ data });
+        }
+        close() {
+          channels.splice(channels.indexOf(this), 1);
         }
       },
       fetch: (address, options) => this.#fetch(address, options),
@@ -331,8 +364,7 @@ test("a hidden page sends no checks, and is online soon after it is shown", asyn
 
 test("the return of the network also repeats the request of a tab that holds the lock", async (t) => {
   const browser = new Browser(t);
-  let last = Promise.resolve();
-  navigator.locks = { request: (_, call) => (last = last.then(call, call)) };
+  navigator.locks = new Locks();
   browser.isSilent = true;
   // A closed database stands for a hidden tab: it requests a token, and sends no checks.
   const hidden = browser.open();
@@ -344,6 +376,62 @@ test("the return of the network also repeats the request of a tab that holds the
   await browser.wait(4);
   assert.equal(db.status, "online");
 });
+
+test("suspended tabs keep the others offline for only 20 s", async (t) => {
+  const browser = new Browser(t);
+  navigator.locks = new Locks();
+  const suspend = () => navigator.locks.request("accounts", {}, () => new Promise(() => {})).catch(() => {});
+  suspend();
+  suspend();
+  const { db } = browser.open();
+  await browser.wait(19);
+  assert.equal(browser.counts.token, 0);
+  await browser.wait(2);
+  assert.deepEqual([db.status, browser.counts.token], ["online", 1]);
+});
+
+test("tabs that take turns at a slow server do not steal the lock", async (t) => {
+  const browser = new Browser(t);
+  navigator.locks = new Locks();
+  browser.delays.token = 15_000;
+  const pages = [browser.open(), browser.open(), browser.open()];
+  await browser.wait(50);
+  assert.deepEqual(pages.map(({ db }) => db.status), ["online", "online", "online"]);
+  assert.equal(navigator.locks.steals, 0);
+});
+
+test("a tab whose lock is stolen ends its request, and renews in its turn", async (t) => {
+  const browser = new Browser(t);
+  navigator.locks = new Locks();
+  browser.delays.token = 1000;
+  const { db } = browser.open();
+  await browser.wait(0.5);
+  const thief = Promise.withResolvers();
+  navigator.locks.request("accounts", { steal: true }, () => thief.promise);
+  await browser.wait(2);
+  assert.deepEqual([db.user, browser.counts.token, browser.counts.abortedToken], [undefined, 1, 1]);
+  thief.resolve();
+  await browser.wait(2);
+  assert.deepEqual([db.status, browser.errors.callCount()], ["online", 0]);
+});
+
+for (const [first, delay] of Object.entries({ "an old response": 1000, "its timeout": 60_000 })) {
+  test(`a tab that resumes with ${first} asks again at once`, async (t) => {
+    const browser = new Browser(t);
+    browser.delays.token = delay;
+    const { accounts, db } = browser.open();
+    db.close();
+    let token;
+    accounts.getToken().then((given) => (token = given));
+    await browser.wait(0.5);
+    browser.signIn("ann");
+    browser.delays.token = 100;
+    browser.now += 3_600_000;
+    t.mock.timers.tick(Math.min(delay, 20_000));
+    await browser.wait(1);
+    assert.equal(token, "ann");
+  });
+}
 
 test("the browser's online event repeats a request for a token that hangs", async (t) => {
   const browser = new Browser(t);
