@@ -14,8 +14,8 @@ An explicit setting replaces only the limits that follow from it, so the sum may
 
 from __future__ import annotations
 
-import contextlib
 import os
+import re
 import resource
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -254,24 +254,40 @@ def _within_resource_limits(free: int) -> int:
 
 
 def _machine_memory(root: Path) -> int:
-    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([physical, *_cgroup_limits(root)])
+    """Return the lowest of the limits that the system shows. A container sees only part of the
+    cgroup hierarchy, so each source may be the only one that has its limit."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
+    # LXC shows a container's limit in this file, while sysconf reports the host's memory.
+    limits += [kib * KIB for kib in _read_numbers(root / "proc/meminfo", "MemTotal:")]
+    for group in _memory_cgroups(root):
+        limits += _read_numbers(group / "memory.max")
+        limits += _read_numbers(group / "memory.limit_in_bytes")
+        # In version 1, this includes the ancestors that are hidden, such as a task of ECS.
+        limits += _read_numbers(group / "memory.stat", "hierarchical_memory_limit")
+    return min(limits)
 
 
-def _cgroup_limits(root: Path) -> Iterator[int]:
-    """Yield the memory limits of this process's cgroup and its ancestors, in version 1 or 2."""
-    try:
-        lines = os.fsdecode((root / "proc/self/cgroup").read_bytes()).splitlines()
-    except OSError:
-        return
-    for line in lines:
+def _memory_cgroups(root: Path) -> Iterator[Path]:
+    """Yield the directories of this process's cgroup and its ancestors, in version 1 or 2."""
+    for line in _read_text(root / "proc/self/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers and "memory" not in controllers.split(","):
             continue
-        name = "memory.limit_in_bytes" if controllers else "memory.max"
         group = Path(path.lstrip("/"))
         for directory in (group, *group.parents):
-            # Skip a limit that cannot be read: a container sees only part of the cgroup hierarchy,
-            # and the file contains "max" if there is no limit.
-            with contextlib.suppress(OSError, ValueError):
-                yield int((root / "sys/fs/cgroup" / controllers / directory / name).read_text())
+            yield root / "sys/fs/cgroup" / controllers / directory
+
+
+def _read_numbers(file: Path, label: str = "") -> list[int]:
+    """Return the positive number of each line that begins with a label. A cgroup without a limit
+    has the word "max" in its place."""
+    found = re.findall(rf"^{label}[ \t]*([1-9][0-9]*)", _read_text(file), re.MULTILINE)
+    return [int(number) for number in found]
+
+
+def _read_text(file: Path) -> str:
+    """Return the text of a file of the kernel; empty if this system does not show it."""
+    try:
+        return os.fsdecode(file.read_bytes())
+    except OSError:
+        return ""

@@ -195,3 +195,34 @@ def test_the_budget_divides_what_an_empty_process_leaves(
     assert memory_budget(NodeConfig(workers=4), tmp_path).free == 80 << 20
     limits[resource.RLIMIT_DATA] = 210 << 20
     assert memory_budget(NodeConfig(workers=4), tmp_path).free == 60 << 20
+
+
+V1_STATISTICS = "cache 1\nhierarchical_memory_limit {}\nhierarchical_memsw_limit 5\n"
+V1_UNLIMITED = 9223372036854771712
+
+
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [
+        ("proc/meminfo", "MemTotal:         524288 kB\nMemFree:            1024 kB\n"),
+        ("sys/fs/cgroup/memory/memory.stat", V1_STATISTICS.format(512 << 20)),
+        ("sys/fs/cgroup/memory/ecs/task/memory.stat", V1_STATISTICS.format(512 << 20)),
+        ("sys/fs/cgroup/memory/memory.limit_in_bytes", f"{512 << 20}\n"),
+    ],
+)
+def test_the_lowest_limit_counts_wherever_a_container_shows_it(
+    tmp_path: Path, file: str, text: str
+) -> None:
+    files = {
+        "proc/self/cgroup": "5:cpu:/other\n4:memory:/ecs/task\n0::/\n",
+        "proc/meminfo": "MemTotal:       25165824 kB\n",
+        "sys/fs/cgroup/memory.max": "max\n",
+        "sys/fs/cgroup/memory/memory.limit_in_bytes": f"{V1_UNLIMITED}\n",
+        "sys/fs/cgroup/memory/memory.stat": V1_STATISTICS.format(V1_UNLIMITED),
+        file: text,
+    }
+    for name, content in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(content)
+    assert memory_budget(NodeConfig(), tmp_path).total == 512 << 20
+    assert memory_budget(NodeConfig(total_memory=1 << 30), tmp_path).total == 1 << 30
