@@ -23,7 +23,6 @@ from typing import Any, Final
 from twisted.application.service import Service
 from twisted.internet import tcp, unix
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
-from twisted.internet.endpoints import serverFromString
 from twisted.internet.interfaces import IAddress, IListeningPort, IProtocol
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.protocols.tls import TLSMemoryBIOFactory
@@ -36,7 +35,7 @@ from nuntwist.net.connection_slots import Slot
 from nuntwist.net.fast_reactor import CountedPort, CountedTransport, FastPort
 from nuntwist.net.proxy import BadHeader, read_header
 from nuntwist.net.reserved_ports import ReservedPort
-from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, ReloadableContext
+from nuntwist.net.tls import ENDPOINT_ERRORS, Certificates, ReloadableContext, server_endpoint
 from nuntwist.net.tls_transport import TlsTransport
 
 TWISTED_BACKLOG: Final = 50
@@ -359,7 +358,7 @@ class Listeners(Service):
         outcome: list[Any] = []
         try:
             if reserved is None:
-                serverFromString(reactor, below).listen(factory).addBoth(outcome.append)
+                server_endpoint(reactor, below).listen(factory).addBoth(outcome.append)
             else:
                 reserved.listen(reactor, factory).addBoth(outcome.append)
         except ENDPOINT_ERRORS as error:

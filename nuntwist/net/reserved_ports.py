@@ -10,12 +10,12 @@ import socket
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, fail, maybeDeferred
-from twisted.internet.endpoints import serverFromString
 from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
 from nuntwist.base.addresses import PROXIED
 from nuntwist.net.bind_addresses import ResolvedEndpoints
+from nuntwist.net.tls import server_endpoint
 
 PRIVILEGED_PORTS: Final = range(1, 1024)
 
@@ -37,8 +37,7 @@ class ReservedPort:
         maybeDeferred(self._reserve, endpoint).addErrback(self._failures.append)
 
     def _reserve(self, endpoint: str) -> Deferred[Any]:
-        reactor: Any = self
-        listening: Deferred[Any] = serverFromString(reactor, endpoint).listen(Factory())
+        listening: Deferred[Any] = server_endpoint(self, endpoint).listen(Factory())
         return listening
 
     def listenTCP(self, port: int, factory: Any, **options: Any) -> None:

@@ -1,6 +1,6 @@
 """TLS: certificates that are reloaded while a node runs, and the reasons of failed handshakes.
 
-A TLS listener takes its key and certificate from its endpoint string (``ssl:…``), and each new
+A TLS listener takes its key and certificate chain from its endpoint string (``ssl:…``). Each new
 connection gets them from a :class:`ReloadableContext`. On SIGHUP, :class:`Certificates` reloads
 them, or keeps the old ones if that fails. Open connections are not affected. A certificate that is
 about to expire causes a warning when the listener opens, on each reload, and once a day.
@@ -25,8 +25,8 @@ from OpenSSL import SSL
 from OpenSSL.crypto import X509
 from OpenSSL.crypto import Error as CertificateError
 from service_identity import VerificationError
-from twisted.internet.endpoints import serverFromString
-from twisted.internet.interfaces import IOpenSSLContextFactory
+from twisted.internet.endpoints import SSL4ServerEndpoint, serverFromString
+from twisted.internet.interfaces import IOpenSSLContextFactory, IStreamServerEndpoint
 from twisted.internet.protocol import Factory
 from twisted.internet.ssl import Certificate, trustRootFromCertificates
 from twisted.logger import Logger
@@ -34,6 +34,7 @@ from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from nuntwist.base.addresses import quote, split_endpoint
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import Timer
 from nuntwist.errors import StartError, counted, reason_of
@@ -53,6 +54,8 @@ NO_TLS: Final = b"this port does not speak TLS"
 so the client's handshake fails at once instead of hanging."""
 TLS_NEEDED: Final = b"this port speaks TLS: connect with https://, wss:// or TLS"
 """The reply to a client that does not use TLS on a TLS port."""
+TWISTED_KEY_FILE: Final = "server.pem"
+"""The default of ``privateKey`` in an ``ssl:`` endpoint."""
 VERIFY_FAILED: Final = "certificate verify failed"
 NO_TLS_SPOKEN: Final = "no TLS, which this port needs"
 OLD_TLS: Final = "the client has no TLS 1.2 or later, or no cipher in common with this node"
@@ -156,6 +159,21 @@ class ReloadableContext:
         return context
 
 
+def read_certificates(file: str | Path) -> list[x509.Certificate]:
+    """Return the certificates of a PEM file, which may hold none, and may hold keys too.
+
+    :raise OSError: if the file cannot be read.
+    :raise ValueError: if a certificate is damaged.
+    """
+    text = Path(file).read_bytes()
+    if b"BEGIN CERTIFICATE" not in text:
+        return []
+    try:
+        return x509.load_pem_x509_certificates(text)
+    except ValueError, x509.InvalidVersion:
+        raise ValueError(f"the file {file} has a damaged certificate") from None
+
+
 def read_authorities(path: str) -> list[Certificate]:
     """Read CA certificates.
 
@@ -165,14 +183,10 @@ def read_authorities(path: str) -> list[Certificate]:
     """
     place = Path(path)
     files = sorted(place.glob("*.pem")) if place.is_dir() else [place]
-    texts = (file.read_bytes() for file in files)
-    certificates = (
-        x509.load_pem_x509_certificates(text) for text in texts if b"BEGIN CERT" in text
-    )
     found = [
         Certificate(X509.from_cryptography(certificate))
-        for batch in certificates
-        for certificate in batch
+        for file in files
+        for certificate in read_certificates(file)
     ]
     if not found:
         raise ValueError("there is no certificate in it")
@@ -199,19 +213,57 @@ def has_certificate(transport: Any) -> bool:
     )
 
 
+def server_endpoint(reactor: Any, endpoint: str) -> IStreamServerEndpoint:
+    """Parse an endpoint string as Twisted does, but with the whole chain of a TLS certificate.
+
+    :raise Exception: one of ``ENDPOINT_ERRORS``, if the string or its files are invalid.
+    """
+    if not endpoint.startswith("ssl:"):
+        return serverFromString(reactor, endpoint)
+    port, context, options = _parse_tls(endpoint)
+    return SSL4ServerEndpoint(reactor, port, context, **options)
+
+
 def read_context(endpoint: str) -> Any:
-    """Read the key and the certificate that an endpoint string names.
+    """Read the key and the certificates that an ``ssl:`` endpoint string names.
 
     :return: a context factory for :meth:`ReloadableContext.replace`.
     :raise Exception: one of ``ENDPOINT_ERRORS``, if the string or its files are invalid.
     """
-    found: list[Any] = []
+    _, context, _ = _parse_tls(endpoint)
+    return context
+
+
+def _parse_tls(endpoint: str) -> tuple[int, Any, dict[str, Any]]:
+    """Return the port, the context factory and the socket's options of an ``ssl:`` endpoint."""
+    arguments, named = split_endpoint(endpoint)
+    # Twisted would read only the first certificate of certKey, and refuse CRLF in extraCertChain.
+    parts = [quote(argument).replace("=", "\\=") for argument in arguments]
+    parts += [f"{name}={quote(value)}" for name, value in named.items() if name != "extraCertChain"]
+    calls: list[tuple[int, dict[str, Any]]] = []
     # This object replaces the reactor, so that the endpoint is parsed but no port is opened.
     reader: Any = SimpleNamespace(
-        listenSSL=lambda *_, contextFactory, **options: found.append(contextFactory)
+        listenSSL=lambda port, _factory, **options: calls.append((port, options))
     )
-    serverFromString(reader, endpoint).listen(Factory())
-    return found[0]
+    serverFromString(reader, ":".join(parts)).listen(Factory())
+    ((port, options),) = calls
+    context = options.pop("contextFactory")
+    positional = dict(zip(("privateKey", "certKey"), arguments[2:], strict=False))
+    context.extraCertChain = _read_chain(positional | named)
+    return port, context, options
+
+
+def _read_chain(files: dict[str, str]) -> list[x509.Certificate]:
+    """Return the intermediate certificates, given the arguments of an ``ssl:`` endpoint."""
+    key_file = files.get("privateKey", TWISTED_KEY_FILE)
+    own, *chain = read_certificates(files.get("certKey", key_file)) or read_certificates(key_file)
+    if "extraCertChain" in files:
+        extra = read_certificates(files["extraCertChain"])
+        if not extra:
+            raise ValueError(f"the file {files['extraCertChain']} has no certificate in PEM format")
+        # If the files offer different chains, clients follow the first.
+        chain = extra + chain
+    return [certificate for certificate in dict.fromkeys(chain) if certificate != own]
 
 
 ENDPOINT_ERRORS: Final = (

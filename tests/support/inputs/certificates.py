@@ -41,6 +41,7 @@ class Authority:
     :param place: a directory that will contain only the CA certificate, ``ca.pem``.
     :param ends: when the CA certificate expires, relative to now.
     :param has_key_usage: False omits that extension, as a plain ``openssl req -x509`` does.
+    :param parent: the authority that signs this one; None for a root.
     """
 
     def __init__(
@@ -49,17 +50,19 @@ class Authority:
         name: str = "authority",
         ends: datetime.timedelta = DAY,
         has_key_usage: bool = True,
+        parent: Authority | None = None,
     ) -> None:
         place.mkdir(parents=True, exist_ok=True)
         self.directory = place
         self.file = place / "ca.pem"
         self._name = _named(name)
         self._key = ec.generate_private_key(ec.SECP256R1())
-        own = self._builder(self._name, self._key, ends=ends)
+        signer = parent or self
+        own = signer._builder(self._name, self._key, ends=ends)
         own = own.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         if has_key_usage:
             own = own.add_extension(_SIGNS_CERTIFICATES, critical=True)
-        self.file.write_bytes(own.sign(self._key, hashes.SHA256()).public_bytes(_PEM))
+        self.file.write_bytes(own.sign(signer._key, hashes.SHA256()).public_bytes(_PEM))
 
     def _builder(
         self,
