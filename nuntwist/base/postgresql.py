@@ -11,11 +11,13 @@ import hashlib
 import os
 import re
 import socket
+import ssl
 import threading
 import time
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any, Final
 
 import psycopg
@@ -40,6 +42,8 @@ CLIENT_KEEPALIVES: Final = {
     "keepalives_count": 5,
 }
 """With these parameters of libpq, a statement fails if its server has vanished."""
+BUNDLE_NAMES: Final = ("ca-certificates.crt", "ca-bundle.crt")
+"""The names that Debian and Red Hat give to the file with all trusted certificate authorities."""
 SHARED_SESSIONS: Final = (
     "a connection does not keep its session, as behind PgBouncer in transaction or statement mode;"
     " connect to the server itself, or set pool_mode = session"
@@ -71,11 +75,45 @@ def _parse_url(url: str, variable: str) -> dict[str, Any]:
         user = given.get("user", "")
         if "@" not in shown and "?" not in user and re.fullmatch(r"[\d,]*", ports):
             defaults = {"connect_timeout": CONNECT_SECONDS, "application_name": "nuntwist"}
-            return CLIENT_KEEPALIVES | defaults | given
+            return CLIENT_KEEPALIVES | defaults | given | _system_authorities(given)
     raise ValueError(
         f"{variable} is not a valid URL of PostgreSQL. Percent-encode the special characters of a "
         "password."
     )
+
+
+def _system_authorities(given: dict[str, Any]) -> dict[str, str]:
+    """Return the parameters that replace ``sslrootcert=system``, if that is in effect. The OpenSSL
+    in psycopg's wheel would look for the authorities in a directory that does not exist."""
+    # That OpenSSL does read a directory which the operator has named.
+    if os.environ.get("SSL_CERT_DIR") or not _trusts_system(given):
+        return {}
+    # With "system", libpq defaults to this mode and refuses any other. With a file, it would accept
+    # a weaker mode, and so the certificate of anybody's domain.
+    mode = given.get("sslmode", os.environ.get("PGSSLMODE", "verify-full"))
+    file = _authorities_file()
+    if mode != "verify-full" or file is None:
+        return {}
+    return {"sslrootcert": file, "sslmode": mode}
+
+
+def _trusts_system(given: dict[str, Any]) -> bool:
+    """Whether the URL, or else the environment, sets ``sslrootcert=system``."""
+    # A service in the URL overrides the environment, and may name a private authority.
+    if "sslrootcert" in given or "service" in given:
+        return given.get("sslrootcert") == "system"
+    defaults = {option.keyword: option.val for option in psycopg.pq.Conninfo.get_defaults()}
+    return defaults[b"sslrootcert"] == b"system"
+
+
+def _authorities_file() -> str | None:
+    """Return the file with the certificate authorities that Python trusts, if there is one."""
+    paths = ssl.get_default_verify_paths()
+    if paths.cafile or not paths.capath:
+        return paths.cafile
+    # A portable build of Python may find only the system's directory.
+    bundles = (Path(paths.capath, name) for name in BUNDLE_NAMES)
+    return next((str(bundle) for bundle in bundles if bundle.is_file()), None)
 
 
 class PostgresConnection(psycopg.Connection[Any]):
