@@ -256,7 +256,12 @@ async def test_a_wrong_certificate_is_refused(
         for address, ca_file in wrong:
             with pytest.raises(client.Unavailable, match="its certificate is not trusted"):
                 await done(adapter.connect(address, "board", token="tok", ca_file=ca_file))
-        for ca_file in (__file__, tmp_path / "missing"):
+        bundle = tmp_path / "bundle.pem"
+        bundle.write_text((tmp_path / "ca.pem").read_text() + trusted.read_text(), newline="\r\n")
+        db = await done(adapter.connect(here, "board", token="tok", ca_file=bundle))
+        await done(db.close())
+        bundle.write_text(trusted.read_text().replace("MII", "AAA"))
+        for ca_file in (__file__, bundle, tmp_path / "missing"):
             with pytest.raises(client.Invalid, match="cannot be used"):
                 await done(adapter.connect(here, "board", token="tok", ca_file=ca_file))
 
