@@ -17,19 +17,21 @@ from functools import partial
 from itertools import chain, zip_longest
 from typing import IO, Final
 
-from nuntwist.base.text import NotText, decode_text
+from nuntwist.base.text import NotText
 from nuntwist.errors import NodeError
 
 MAX_USERS: Final = 250_000
 """The most users in one file. This bounds the memory, and the time for which sign-ins wait."""
 MAX_LINE: Final = 10_000
-"""The most bytes in one line."""
+"""The most characters in one line."""
 MAX_ID: Final = 128
 """The most characters in an id, as in Firebase."""
 # A node escapes other characters when it turns a token's subject into a user id.
 _ID: Final = re.compile(rf"[A-Za-z0-9_.:|-]{{1,{MAX_ID}}}")
-_EMPTY_ROW: Final = re.compile(r"""[\s,;"']*""")
+_EMPTY_ROW: Final = re.compile(r"""[\s,;"'\ufeff]*""")
 """Matches a blank line, or an empty row as a spreadsheet exports it."""
+_NOT_TEXT: Final = re.compile(r"[\0\udc80-\udcff]")
+"""Matches a NUL, or what ``surrogateescape`` makes of a byte that is not UTF-8."""
 _PREAMBLE: Final = re.compile(r'"?sep=|#TYPE ')
 """Matches a line above the header: a hint for Excel, or the type that PowerShell names."""
 _FIELDS: Final = ("email", "id")
@@ -89,19 +91,18 @@ def read_users(source: IO[bytes], name: str = "The file") -> UserFile:
 
 def _lines(source: IO[bytes], name: str) -> Generator[tuple[int, str]]:
     """Yield the lines that are not blank, with their numbers."""
-    # Latin-1 keeps all bytes, so this wrapper only splits lines. Excel for Mac ends them with CR.
-    with io.TextIOWrapper(source, encoding="latin-1") as splitter:
-        for number, raw in enumerate(iter(lambda: splitter.readline(MAX_LINE + 1), ""), 1):
-            if len(raw) > MAX_LINE:
+    # The wrapper decodes ahead, so its own error could not name the line of an invalid byte.
+    with io.TextIOWrapper(source, encoding="utf-8-sig", errors="surrogateescape") as text:
+        for number, line in enumerate(iter(lambda: text.readline(MAX_LINE + 1), ""), 1):
+            if _NOT_TEXT.search(line):
+                raise UserFileError(f"{NotText.at(name, number)}.")
+            if len(line) > MAX_LINE:
                 raise UserFileError(
-                    f"Line {number} has over {MAX_LINE:,} bytes: write one user on each line."
+                    f"Line {number} has over {MAX_LINE:,} characters: write one user on each line."
                 )
-            try:
-                line = decode_text(raw.encode("latin-1"), name, number)
-            except NotText as error:
-                raise UserFileError(f"{error}.") from None
             if not (_EMPTY_ROW.fullmatch(line) or (number == 1 and _PREAMBLE.match(line))):
-                yield number, line.strip(" \n")
+                # Files that were joined have a byte order mark each.
+                yield number, line.strip(" \n\ufeff")
 
 
 def _detect_format(

@@ -165,6 +165,8 @@ def test_each_bad_line_of_json_is_named(run_import: Import) -> None:
         ("email,password\nann@a.test,x", "remove the field 'password'"),
         ("email\nann@a.test".encode("utf-16"), "users is not UTF-8 text (line 1)."),
         ("email\nann@a.test\nk@ä.test".encode("cp1252"), "users is not UTF-8 text (line 3)."),
+        ("email\nann@a.test".encode("utf-16-le"), "users is not UTF-8 text (line 1)."),
+        (b"email\rann@a.test\rk@\xc3", "users is not UTF-8 text (line 3)."),
         ('{"users": [\n{}]}', "one JSON document"),
         ("email,verified\nann@a.test,0", "no verified address"),
         ("email\na\nb\nc", "split"),
@@ -174,6 +176,13 @@ def test_each_bad_line_of_json_is_named(run_import: Import) -> None:
 def test_an_unusable_file_is_refused(run_import: Import, content: str | bytes, reason: str) -> None:
     with mock.patch.object(user_file, "MAX_USERS", 2):
         is_refused(run_import(content), reason)
+
+
+def test_files_with_byte_order_marks_can_be_joined(run_import: Import) -> None:
+    parts = ['{"email": "ann@a.test"}\r\n', "\r\n", '{"email": "bob@a.test"}\r\n']
+    outcome = run_import(b"".join(part.encode("utf-8-sig") for part in parts))
+    assert outcome.status == 0
+    assert "Created 2 " in outcome.err
 
 
 def test_a_wrong_directory_gets_no_database(run: Run) -> None:
