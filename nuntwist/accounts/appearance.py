@@ -12,7 +12,7 @@ from django.conf import settings
 from django.http import HttpRequest
 
 from nuntwist.accounts import static_files
-from nuntwist.base.text import decode_text
+from nuntwist.base.text import decode_text, is_ordinary
 
 
 class Appearance:
@@ -48,7 +48,7 @@ def _parse(rules: str) -> dict[str, str]:
     if not isinstance(table, dict):
         raise ValueError("auth.accounts is not a table")
     values = {key: table[key] for key in ("name", "stylesheet") if key in table}
-    if not all(isinstance(value, str) and value.isprintable() for value in values.values()):
+    if not all(isinstance(text, str) and all(map(is_ordinary, text)) for text in values.values()):
         raise ValueError("a value of auth.accounts is not one line of text")
     return values
 

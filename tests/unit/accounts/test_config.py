@@ -140,4 +140,8 @@ def test_the_forms_and_the_mail_follow_the_rules_of_each_release(
     assert "sign in to Q&A" in mail.outbox[0].body
     assert "Q&amp;A" in page_of_release("broken", "name = ")
     assert "Q&amp;A" in page_of_release("mistyped", "name = 1")
+    name = "Q\u00a0&\u3000A \U0001f469\u200d\U0001f4bb"
+    assert name.replace("&", "&amp;") in page_of_release("special", f'name = "{name}"')
+    Browser("10.0.0.2").ask("bob@a.test")
+    assert mail.outbox[1].message()["Subject"] == f"Your sign-in code for {name}"
     assert "Q&amp;A" not in page_of_release("plain", "")

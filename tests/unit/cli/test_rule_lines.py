@@ -71,8 +71,8 @@ def test_rules_are_read_as_utf_8_with_or_without_a_byte_order_mark(tmp_path: Pat
 
 
 def test_an_invisible_character_in_a_name_is_named(tmp_path: Path) -> None:
-    (tmp_path / "rules.toml").write_text('[auth.accounts]\nname = "My\u00a0notes"', "utf-8")
-    with pytest.raises(CliError, match=r"line 2: .* without the invisible U\+00A0\.$"):
+    (tmp_path / "rules.toml").write_text('[auth.accounts]\nname = "My\u202enotes"', "utf-8")
+    with pytest.raises(CliError, match=r"line 2: .* without the invisible U\+202E\.$"):
         checked_rules(tmp_path)
 
 

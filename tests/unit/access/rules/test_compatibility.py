@@ -22,6 +22,17 @@ OF_1_1_0 = {
     "keys.k": "read list create update delete publish write owner created counts order_by where"
     " rate max_bytes ephemeral require schema",
 }
+OF_3_0_0 = (
+    "auth.accounts",
+    "auth.file_quota",
+    "auth.growth",
+    "auth.providers.*.guest",
+    "auth.providers.*.verifies_addresses",
+    "functions",
+    "keys.*.file",
+    "keys.*.updated",
+    "keys.*.where.[]",
+)
 EVERY_TABLE = """
 [auth.providers.p]
 issuer = "https://example.org"
@@ -60,6 +71,26 @@ def test_a_refusal_names_the_setting_and_the_node(text: str, setting: str) -> No
     with pytest.raises(CommandError) as caught:
         refuse_unreadable(parser.stored_form(text), known)
     assert f"use {setting}, which the older release on old:1 cannot" in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("rules", "setting"),
+    [
+        ('[auth.accounts]\nname = "a%sb"', "auth.accounts.name"),
+        ('keys.a.require = { if = "true", message = "a%sb" }', "keys.*.require.message"),
+        ('keys.a.require = ["true", { if = "true", message = "a%sb" }]', "keys.*.require.message"),
+    ],
+)
+@pytest.mark.parametrize("special", ["\u00a0", "\u3000", "\u200c", r"\u200d"])
+def test_special_text_is_accepted_unless_a_node_runs_3_0_0(
+    rules: str, setting: str, special: str
+) -> None:
+    parser.parse(rules % special)
+    refuse_unreadable(parser.stored_form(rules % special), {"new:1": NEW_SETTINGS})
+    refuse_unreadable(parser.stored_form(f"{rules % 'é 😀'} # \u00a0"), {"old:1": OF_3_0_0})
+    with pytest.raises(CommandError) as caught:
+        refuse_unreadable(parser.stored_form(rules % special), {"old:1": OF_3_0_0})
+    assert f"use {setting} with special spaces or invisible characters, which" in str(caught.value)
 
 
 def test_new_settings_are_accepted_only_if_every_node_supports_them(
