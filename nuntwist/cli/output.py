@@ -15,6 +15,7 @@ from typing import Any
 import click
 
 from nuntwist.base.addresses import hide_credentials
+from nuntwist.base.text import is_ordinary
 from nuntwist.errors import NodeError
 
 
@@ -121,10 +122,10 @@ def interruptible(sentence: str) -> Iterator[None]:
 def printable(text: str) -> str:
     """Replace unprintable characters with JSON's Unicode escapes, so that stored text cannot inject
     terminal escape sequences. If the text is compact JSON, it remains valid and has the same
-    value."""
+    value. Ordinary text stays as it is, so that a printed path, key or command can be pasted."""
     if text.isprintable():
         return text
-    return "".join(c if c.isprintable() else _escaped(c) for c in text)
+    return "".join(c if is_ordinary(c) else _escaped(c) for c in text)
 
 
 def _escaped(character: str) -> str:
@@ -145,4 +146,4 @@ def shown(text: str) -> str:
     URL that was given in place of a file."""
     if "://" in text:
         text = hide_credentials(text)
-    return "".join(c if c.isprintable() else "?" for c in text) or "''"
+    return "".join(c if is_ordinary(c) else "?" for c in text) or "''"
