@@ -37,6 +37,7 @@ from nuntwist.cli.python_client import (
 )
 from nuntwist.cli.text_input import STANDARD, read_text
 from nuntwist.cli.usage import refuse_unused
+from nuntwist.database.json_errors import cause_of
 from nuntwist.database.json_values import completed_pattern, to_text
 from nuntwist.errors import counted
 
@@ -72,9 +73,18 @@ def _say_entry(key: str, value: Raw, as_json: bool, **more: object) -> None:
 
 
 def _json_or_string(text: str) -> Raw | str:
-    with suppress(MsgspecError, RecursionError):
+    try:
         return json.decode(text, type=Raw)
+    except (MsgspecError, RecursionError) as error:
+        if text.startswith(("{", "[", '"')):
+            _refuse_known_cause(text, error)
     return text
+
+
+def _refuse_known_cause(text: str, error: Exception) -> None:
+    """Raise CliError if the decoder's error would give a wrong cause."""
+    if cause := cause_of(text.encode(), error):
+        raise CliError(f"The value is invalid: {cause}.") from None
 
 
 def _filter(_context: object, _option: object, conditions: tuple[str, ...]) -> dict[str, Raw | str]:
@@ -111,9 +121,8 @@ def json_value(argument: str | None) -> Raw:
         text = argument.removeprefix("\ufeff")
     try:
         return Raw(_compact(json.decode(text.encode(), type=Raw)))
-    except RecursionError:
-        raise CliError("The value is nested too deeply.") from None
-    except MsgspecError as error:
+    except (MsgspecError, RecursionError) as error:
+        _refuse_known_cause(text, error)
         reason = str(error).removeprefix("JSON is malformed: ")
     if not set(text) & set('{["'):
         reason = """a string needs double quotes, inside single ones for the shell: '"hello"'"""

@@ -13,6 +13,7 @@ have the same state.
 - ``versions``                 which classic version a write gets, and when it conflicts
 - ``json_values``              stored texts as JSON values; keys and versions of the JSON dialect
 - ``json_limits``              the limits on the depth and the numbers of a JSON value
+- ``json_errors``              the causes of invalid JSON that the decoder does not name
 - ``lifetimes``                the TTLs and owners of expiring and ephemeral keys
 - ``expired_responses``        which writes have run, of sessions whose saved responses have expired
 - ``jobs``                     the stored jobs, indexed by state, due time and address

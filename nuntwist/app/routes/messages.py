@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, get_type_hints
 from msgspec import MsgspecError, json
 
 from nuntwist.client.values import MISSING, encode
+from nuntwist.database.json_errors import cause_of
 from nuntwist.operations.refused import Refused
 from nuntwist.signatures.results import ResultType
 
@@ -158,8 +159,9 @@ class Request:
         """
         try:
             return json.decode(self.body)
-        except MsgspecError, ValueError, RecursionError:
-            raise Refused("the body must be JSON") from None
+        except (MsgspecError, ValueError, RecursionError) as error:
+            cause = cause_of(self.body, error)
+        raise Refused(f"the body must be JSON: {cause}" if cause else "the body must be JSON")
 
 
 class Response:

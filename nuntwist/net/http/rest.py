@@ -16,6 +16,7 @@ from __future__ import annotations
 import base64
 import binascii
 import re
+from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
 
@@ -23,7 +24,8 @@ from msgspec import MsgspecError, Raw, ValidationError, json, structs
 from twisted.internet.defer import Deferred
 from twisted.web.server import Request
 
-from nuntwist.database.json_values import is_json, to_json
+from nuntwist.database.json_errors import cause_of, cause_with_key
+from nuntwist.database.json_values import to_json, to_text
 from nuntwist.errors import SHOWN, CommandError, ErrorKind
 from nuntwist.net.http.request import count_client
 from nuntwist.net.http.responses import respond, tags_in
@@ -129,23 +131,54 @@ def _credentials(request: Request) -> dict[str, str]:
 def _visitor(request: Request) -> Visitor | None:
     """Return the visitor as whom the admin makes a request; None for an ordinary request."""
     text = _argument(request, b"visitor")
+    if text is None:
+        return None
     try:
-        return None if text is None else json.decode(text, type=Visitor)
+        return json.decode(text, type=Visitor)
     except (MsgspecError, RecursionError) as error:
-        raise Problem.of(ErrorKind.INVALID, f"`visitor` is invalid: {error}") from None
+        cause = cause_of(text.encode(), error) or error
+        raise Problem.of(ErrorKind.INVALID, f"`visitor` is invalid: {cause}") from None
 
 
-def _value(request: Request) -> bytes:
-    """Return the body, which must be one JSON value, without the surrounding white space."""
+def _value(request: Request, explain: Callable[[bytes, Exception], str | None]) -> bytes:
+    """Return the body, which must be one JSON value, without the surrounding white space.
+
+    :param explain: names the cause of an error of the decoder.
+    """
     assert request.content is not None
     body = request.content.read()
     try:
         body.decode()
         return bytes(_raw(body))
-    except MsgspecError, UnicodeDecodeError, RecursionError:
-        raise Problem.of(
-            ErrorKind.INVALID, 'the body must be a JSON value; a string needs quotes: "text"'
-        ) from None
+    except UnicodeDecodeError:
+        reason = "the body must be a JSON value in UTF-8"
+    except (MsgspecError, RecursionError) as error:
+        reason = explain(body, error) or _malformed(body, error)
+    raise Problem.of(ErrorKind.INVALID, reason)
+
+
+def _malformed(body: bytes, error: Exception) -> str:
+    if body.lstrip().startswith((b"{", b"[", b'"')):
+        return f"the body must be a JSON value: {error}"
+    return 'the body must be a JSON value; a string needs quotes: "text"'
+
+
+def _object(name: str, text: str, example: str) -> Raw:
+    """Return a query parameter that must be a JSON object."""
+    encoded = text.encode()
+    if not text.startswith("{"):
+        raise Problem.of(ErrorKind.INVALID, f"`{name}` must be a JSON object, such as {example}")
+    try:
+        # This checks the limits of a value.
+        to_text(bytes(_raw(encoded)))
+    except CommandError as error:
+        reason = f": {error}"
+    except (MsgspecError, RecursionError) as error:
+        cause = cause_of(encoded, error)
+        reason = f": {cause}" if cause else f", such as {example}"
+    else:
+        return Raw(encoded.rstrip())
+    raise Problem.of(ErrorKind.INVALID, f"`{name}` must be a JSON object{reason}")
 
 
 def _conditions(request: Request) -> dict[str, Any]:
@@ -281,7 +314,7 @@ def _of_post(request: Request, method: methods.Method, registry: Registry) -> Ca
         reason = 'instead of Idempotency-Key, put "once": 1 and a random "session" into the body'
         raise Problem.of(ErrorKind.INVALID, reason)
     conditions = _conditions(request)
-    call = call_of(method, _value(request), registry.commands)
+    call = call_of(method, _value(request, cause_with_key), registry.commands)
     if not conditions or call.error is not None:
         return call
     if call.operation != "write":
@@ -307,10 +340,9 @@ def _watch_call(request: Request) -> bytes:
     """Return the JSON parameters of ``watch`` for the stream of a query function."""
     if query := _query(request, "call", "args", "since"):
         raise Problem.of(ErrorKind.INVALID, f"a query function takes no `{min(query)}`")
-    args = _argument(request, b"args")
-    if args is not None and not (args.startswith("{") and is_json(args.encode())):
-        raise Problem.of(ErrorKind.INVALID, '`args` must be a JSON object, such as {"room": "a"}')
-    call = {"name": _argument(request, b"call"), "args": Raw(args or "{}")}
+    text = _argument(request, b"args")
+    args = Raw(b"{}") if text is None else _object("args", text, example='{"room": "a"}')
+    call = {"name": _argument(request, b"call"), "args": args}
     return json.encode({"call": call, "digest": _last_event_id(request)})
 
 
@@ -349,10 +381,7 @@ def _query(request: Request, *own: str) -> dict[str, Any]:
         if name == "limit":
             found |= _number(request, name)
         elif name == "where":
-            if not (text.startswith("{") and is_json(values[0])):
-                text = '`where` must be a JSON object, such as {"status": "open"}'
-                raise Problem.of(ErrorKind.INVALID, text)
-            found[name] = Raw(values[0])
+            found[name] = _object(name, text, example='{"status": "open"}')
         elif _QUERY[name] is bool:
             if text not in _BOOLEANS:
                 raise Problem.of(ErrorKind.INVALID, f"`{name}` must be true or false")
@@ -403,5 +432,5 @@ def _of_key(request: Request, key: str) -> Call:
     else:
         remedy = f"it takes `ttl_ms`, and POST {_WRITES[verb]} takes the other options of a write"
         _refuse_other_arguments(request, ("key", "ttl_ms"), remedy)
-        params |= {"value": _value(request), **_number(request, "ttl_ms")}
+        params |= {"value": _value(request, cause_of), **_number(request, "ttl_ms")}
     return methods.write_call(Write("json", _WRITES[verb], key.encode(), **params))

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from msgspec import MsgspecError, Raw, Struct, ValidationError, json
 
+from nuntwist.database.json_errors import cause_with_key, marked
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 from nuntwist.protocol.calls.call import INVALID, Call
 from nuntwist.protocol.classic import parser as classic
@@ -118,16 +119,29 @@ def _malformed(text: bytes, error: Exception) -> Call:
     first = _FIRST_ID.match(text)
     number = b"null" if first is None else first[1]
     if not isinstance(error, ValidationError):
-        return _refused("parse_error", error, number)
+        return _parse_error(text, error, number)
     try:
         # The decoder has stopped at the first wrong type. Check the syntax of the whole message,
         # because JSON-RPC has a different error code for malformed JSON.
         json.decode(text, type=Raw)
     except MALFORMED as syntax:
-        return _refused("parse_error", syntax, number)
+        return _parse_error(text, syntax, number)
+    return _refused("invalid_request", error, _id_in(text, number))
+
+
+def _parse_error(text: bytes, error: Exception, number: bytes) -> Call:
+    cause = cause_with_key(text, error)
+    if cause is None:
+        return _refused("parse_error", error, number)
+    return _refused("parse_error", cause, _id_in(marked(text), number))
+
+
+def _id_in(text: bytes, default: bytes) -> bytes:
+    """Return the id of an invalid request; ``default`` if the message cannot be decoded."""
+    number = default
     with suppress(*MALFORMED):
         number = bytes(json.decode(text, type=_Id).id)
-    return _refused("invalid_request", error, number if number and _is_id(number) else b"null")
+    return number if number and _is_id(number) else b"null"
 
 
 def _classic(text: str, commands: Mapping[bytes, ClassicCommand]) -> Call:

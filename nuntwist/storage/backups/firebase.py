@@ -13,7 +13,7 @@ from __future__ import annotations
 import gzip
 import re
 import zlib
-from codecs import BOM_UTF8
+from codecs import BOM_UTF8, iterdecode
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
@@ -27,7 +27,8 @@ from nuntwist.access.rules.value_checks import failure_of
 from nuntwist.access.tokens.user_ids import escaped
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.base.text import decode_text
+from nuntwist.base.text import NotText
+from nuntwist.database.json_errors import TOO_DEEP, mark_halves, marked_cause, unmarked
 from nuntwist.database.json_values import parsed, raw_fields, to_text, writable_key_of
 from nuntwist.errors import CommandError, NodeError
 from nuntwist.storage.backups.validation import WrongEntry, entry, printable
@@ -47,8 +48,6 @@ _ID: Final = re.compile(r"^[-0-9]|[0-9]$|[0-9].*[0-9]|^[A-Za-z0-9]{28}$")
 """Matches names that look generated, such as push ids, numbers and the ids of Firebase's users."""
 _MAX_SHOWN: Final = 300
 _CHUNK: Final = 1 << 20
-_WHOLE_CHARACTERS: Final = re.compile(rb"(?s).{1,%d}[\x80-\xbf]{0,3}" % _CHUNK)
-"""Matches a chunk of UTF-8, up to the end of its last character."""
 _GZIP: Final = b"\x1f\x8b"
 _PRIORITY = ".priority"
 _VALUE = ".value"
@@ -69,6 +68,9 @@ class WrongExport(NodeError):
 def read_export(file: IO[bytes], name: str = "The export") -> Raw:
     """Read an export, which may be compressed with gzip, and check its syntax.
 
+    Halves of surrogate pairs become marks (:mod:`nuntwist.database.json_errors`), so that only the
+    paths that have them are skipped.
+
     :param file: it must be seekable.
     :param name: the name of the file, for errors.
     :raise WrongExport: if it is damaged, too long, or not JSON.
@@ -79,9 +81,8 @@ def read_export(file: IO[bytes], name: str = "The export") -> Raw:
     except (gzip.BadGzipFile, EOFError, zlib.error) as error:
         raise WrongExport(f"its compression is damaged ({error})") from None
     # msgspec does not check the encoding of the strings that it skips.
-    line = 1
-    for chunk in _WHOLE_CHARACTERS.finditer(text):
-        line += decode_text(chunk[0], name, line).count("\n")
+    _check_encoding(text, name)
+    mark_halves(text)
     if text.startswith(BOM_UTF8):
         # Overwrite the byte order mark with spaces, so that an error has the right offset.
         text[: len(BOM_UTF8)] = b" " * len(BOM_UTF8)
@@ -90,7 +91,21 @@ def read_export(file: IO[bytes], name: str = "The export") -> Raw:
     except DecodeError as error:
         raise WrongExport(f"it is not one JSON value ({error})") from None
     except RecursionError:
-        raise WrongExport("it is nested too deeply") from None
+        raise WrongExport(TOO_DEEP) from None
+
+
+def _check_encoding(text: bytearray, name: str) -> None:
+    """Raise NotText unless an export is UTF-8 without a NUL. It is too large to decode at once."""
+    chunks = (bytes(text[start : start + _CHUNK]) for start in range(0, len(text), _CHUNK))
+    line = 1
+    try:
+        for decoded in iterdecode(chunks, "utf-8"):
+            before, nul, _ = decoded.partition("\0")
+            line += before.count("\n")
+            if nul:
+                raise NotText.at(name, line)
+    except UnicodeDecodeError as error:
+        raise NotText.at(name, line + error.object.count(b"\n", 0, error.start)) from None
 
 
 def _content(file: IO[bytes]) -> bytearray:
@@ -216,7 +231,7 @@ class Conversion:
         try:
             yield from self._visit(export, path=(), place=(), matching=self.templates, in_key=False)
         except RecursionError:
-            raise WrongExport("it is nested too deeply") from None
+            raise WrongExport(TOO_DEEP) from None
 
     def _visit(
         self, tree: Raw, path: _Path, place: _Path, matching: Sequence[Template], in_key: bool
@@ -288,6 +303,9 @@ class Conversion:
             text = json.format(tree, indent=-1)
             if _MAY_HAVE_METADATA.search(text):
                 text = bytes(self._plain(Raw(text)))
+            if half := marked_cause(key) or marked_cause(text):
+                self.left_out.add(path, place, "surrogate", half)
+                return
             # Decode an oversized value only if it is a string: nothing else can become shorter, and
             # decoding a huge object needs much memory.
             if len(text) <= self.max_value or text.startswith(b'"'):
@@ -308,6 +326,8 @@ class Conversion:
                 self.renamed += b"%" in key
         except (CommandError, WrongEntry) as error:
             self.left_out.add(path, place, str(error))
+        except RecursionError:
+            self.left_out.add(path, place, TOO_DEEP)
 
     def _plain(self, tree: Raw) -> Raw:
         """Remove Firebase's metadata from a value, at every depth."""
@@ -324,7 +344,7 @@ class Conversion:
 
 
 def _shown(text: str) -> str:
-    return printable(text.encode(), _MAX_SHOWN).decode()
+    return printable(unmarked(text).encode(), _MAX_SHOWN).decode()
 
 
 class _Name:

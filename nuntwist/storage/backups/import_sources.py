@@ -31,6 +31,7 @@ from nuntwist.base.log_entry import KEY, VALUE, VERSION, LogEntry
 from nuntwist.base.text import NotText, decode_text
 from nuntwist.database.catalogue import ADMIN_NAME, NAMED
 from nuntwist.database.database import CONNECTIONS_KEY, TOKEN_KEY, USER_PREFIX, is_secret
+from nuntwist.database.json_errors import cause_with_key
 from nuntwist.database.json_values import HIDDEN, to_text
 from nuntwist.errors import CommandError, CorruptData, NodeError
 from nuntwist.storage.backups.validation import LARGEST, WrongEntry, entry, printable
@@ -84,6 +85,7 @@ def with_token(name: bytes, entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
 
 LONGEST: Final = 6 * LARGEST + 1_000
 """The maximum size of a line in bytes. JSON escaping can turn one byte into six."""
+_MAX_REASON: Final = 300
 _quoted = json.JSONEncoder(ensure_ascii=False).encode
 
 
@@ -131,18 +133,19 @@ def read_lines(lines: Iterable[bytes], name: str = "The file") -> Iterator[LogEn
                 raise WrongEntry(f"it has over {LONGEST} bytes")
             text = decode_text(line, name, number)
             if text.strip():
-                yield msgspec.json.decode(text, type=_Line).entry()
+                yield _decode_line(text.encode()).entry()
         except NotText as error:
             raise WrongLine(str(error)) from None
-        except (
-            WrongEntry,
-            CommandError,
-            msgspec.DecodeError,
-            UnicodeError,
-            RecursionError,
-        ) as error:
-            reason = printable(str(error).encode()).decode()
+        except (WrongEntry, CommandError) as error:
+            reason = printable(str(error).encode(), _MAX_REASON).decode()
             raise WrongLine(f"{name}, line {number}: {reason}") from None
+
+
+def _decode_line(text: bytes) -> _Line:
+    try:
+        return msgspec.json.decode(text, type=_Line)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise WrongEntry(cause_with_key(text, error) or str(error)) from None
 
 
 # -- files of NunDB ------------------------------------------------------------------------------

@@ -136,6 +136,14 @@ def test_the_outcome_of_a_route_decides_the_status(
     assert node.node.counters.plugin_errors == errors
 
 
+def test_a_body_with_half_of_a_surrogate_pair_is_refused_with_that_cause() -> None:
+    app = new_app()
+    app.route("/hook", methods=["POST"])(lambda db, request: request.json())
+    status, _, body = Client(start(app), "POST /hook", rb'"\ud83d"').wait()
+    assert status == 400
+    assert b"half of a surrogate pair" in body
+
+
 @pytest.mark.parametrize(
     ("rest", "status"),
     [("../a", 400), ("%2e%2e%2fa", 400), ("a/..", 400), ("./a", 400), ("a%00", 400), ("a..b", 200)],

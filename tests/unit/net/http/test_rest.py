@@ -515,3 +515,28 @@ def test_a_post_with_once_and_a_session_is_applied_once(api: Api) -> None:
     for _ in range(2):
         assert post(api, "increment", key="n", once=1, session="a" * 32)[1]["value"] == 1
         api.node.clock.advance(29 * 60)
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "cause"),
+    [
+        ("PUT", "keys/k", r'"cut \ud83d"', r"half of a surrogate pair (\ud83d)"),
+        ("PATCH", "keys/k", r'{"a": "\ude00"}', r"half of a surrogate pair (\ude00)"),
+        ("POST", "set", r'{"key": "k", "value": "\ud83d"}', "the key k: a string has half"),
+        ("GET", 'keys?pattern=*&where={"a":"%5Cud83d"}', "", "half of a surrogate pair"),
+        ("GET", 'events?call=f&args={"a":"%5Cud83d"}', "", "half of a surrogate pair"),
+        ("GET", 'keys/k?visitor={"user":"%5Cud83d"}', "", "half of a surrogate pair"),
+        ("GET", 'keys?pattern=*&where={"a":%s}' % ("[" * 70 + "]" * 70), "", "64 levels"),
+        ("GET", 'keys?pattern=*&where={"a"}', "", "must be a JSON object, such as"),
+        ("PUT", "keys/k", "[" * 900_000, "64 levels"),
+        ("PUT", "keys/k", '{"a": 1,}', "trailing comma"),
+        ("PUT", "keys/k", "text", "a string needs quotes"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_invalid_json_is_refused_with_its_cause(
+    api: Api, method: str, path: str, body: str, cause: str
+) -> None:
+    status, problem = api(method, path, body, BEARER.decode(), "Content-Type: application/json")
+    assert status == 400
+    assert cause in problem["detail"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -66,3 +67,35 @@ def test_a_refused_classic_command_gets_the_matching_status(
     page.call("command", text="auth nun nun-pwd")
     error = page.call("command", text=text)
     assert (error["code"], error["message"][: len(message)]) == (code, message)
+
+
+@pytest.mark.parametrize(
+    ("method", "params", "start"),
+    [
+        ("set", {"key": "k", "value": "cut \ud83d"}, "the key k: a string"),
+        ("merge", {"value": {"\ud83d": 1}, "key": "k"}, "the key k: a string"),
+        ("get", {"key": "k\ud83d"}, r"the key k\ud83d: a string"),
+        (
+            "transact",
+            {"operations": [{"key": "a", "value": "😀"}, {"key": "b", "value": ["\ud83d"]}]},
+            "the key b: a string",
+        ),
+        ("call", {"name": "f", "args": {"key": "\ud83d"}}, "a string"),
+    ],
+)
+def test_half_of_a_surrogate_pair_is_named_with_its_key_and_the_id(
+    method: str, params: dict[str, object], start: str
+) -> None:
+    page = MemoryNode().page()
+    page.send(json.dumps({"method": method, "params": params, "id": "last"}))
+    (response,) = page.messages()
+    assert (response["id"], response["error"]["code"]) == ("last", -32700)
+    assert response["error"]["message"].startswith(f"{start} has half of a surrogate pair")
+
+
+def test_a_message_that_overflows_the_stack_is_too_deep() -> None:
+    page = MemoryNode().page()
+    page.send('{"id":7,"method":"set","params":{"key":"k","value":' + "[" * 900_000)
+    (response,) = page.messages()
+    assert response["id"] == 7
+    assert "a value may have 64 levels" in response["error"]["message"]

@@ -210,6 +210,36 @@ def test_the_encoding_is_checked_across_chunks(shift: int) -> None:
         read_export(io.BytesIO(text[:-4] + text[-3:]))
 
 
+@pytest.mark.parametrize("end", [b"\0", b"\xc3", b"\xff}"])
+def test_an_error_of_encoding_names_its_line_in_a_later_chunk(end: bytes) -> None:
+    with pytest.raises(NotText, match=r"is not UTF-8 text \(line 1048579\)"):
+        read_export(io.BytesIO(b"\n" * (2 + (1 << 20)) + end))
+
+
+def test_only_the_paths_with_half_of_a_surrogate_pair_are_skipped() -> None:
+    text = r"""{"a": {"1": "cut \ud83d", "2": {"x": ["\uDE00 cut"]}, "3": {"\ud83d": 1}},
+        "b": {"\ud83d": 1, "\ud83e": 2}, "c": {"pair": "\ud83d\ude00", "text": "\\ud83d",
+        "low": {".value": 1, ".priority": "\ud83d"}}}"""
+    found, conversion = convert(text, "a/{id}", "b/{id}", "c/{id}")
+    assert found == {"c/pair": '"😀"', "c/text": r'"\\ud83d"', "c/low": "1"}
+    cause = r"a string has half of a surrogate pair (\ud83d), as when an emoji is cut in two"
+    assert list(conversion.left_out.lines()) == [
+        f"/a/1: {cause} (and 2 more like it)",
+        rf"/b/\ud83d: {cause} (and 1 more like it)",
+    ]
+
+
+@pytest.mark.parametrize("inner", ["1", '{".value": 1}'])
+def test_only_the_path_of_a_deep_value_is_skipped(inner: str) -> None:
+    found, conversion = convert(
+        f'{{"a": {"[" * 2_000}{inner}{"]" * 2_000}, "b": 1}}', "{id}", max_value=10_000
+    )
+    (line,) = conversion.left_out.lines()
+    assert found == {"b": "1"}
+    assert line.startswith("/a: ")
+    assert "a value may have 64 levels" in line
+
+
 def leaves(value: Any, path: tuple[str, ...]) -> list[tuple[tuple[str, ...], str]]:
     """Return the scalars of a tree with their paths, which is all that Firebase stores."""
     if isinstance(value, list):
