@@ -219,7 +219,8 @@ def server_endpoint(reactor: Any, endpoint: str) -> IStreamServerEndpoint:
     :raise Exception: one of ``ENDPOINT_ERRORS``, if the string or its files are invalid.
     """
     if not endpoint.startswith("ssl:"):
-        return serverFromString(reactor, endpoint)
+        server: IStreamServerEndpoint = serverFromString(reactor, endpoint)
+        return server
     port, context, options = _parse_tls(endpoint)
     return SSL4ServerEndpoint(reactor, port, context, **options)
 
