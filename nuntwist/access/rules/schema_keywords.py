@@ -12,7 +12,14 @@ from typing import Any, Final
 
 import jsonschema_rs
 
-from nuntwist.access.rules.schemas import APPLICATORS, DEFINITIONS, IN_PLACE, Expansion, subschemas
+from nuntwist.access.rules.schemas import (
+    APPLICATORS,
+    DEFINITIONS,
+    IN_PLACE,
+    Expansion,
+    draft_of,
+    subschemas,
+)
 
 _DRAFTS: Final = {
     jsonschema_rs.Draft4Validator: 4,
@@ -136,7 +143,7 @@ class _Search:
         self.untyped: dict[str, str] = {}
         self._root = root
         self._unseen = {tuple(path.split(".")) for path in unseen}
-        self._draft = _DRAFTS[jsonschema_rs.validator_cls_for(root)]
+        self._draft = _DRAFTS[draft_of(root)]
         self._target = Expansion(root).target
 
     def through(
@@ -249,7 +256,7 @@ class _Search:
     def _format_fault(self, name: str) -> str:
         if name not in _FORMATS:
             return f'there is no format "{name}"' + _suggestion(name, _FORMATS)
-        draft = jsonschema_rs.validator_cls_for(self._root)
+        draft = draft_of(self._root)
         try:
             draft({"format": name}, validate_formats=True, ignore_unknown_formats=False)
         except ValueError:

@@ -130,6 +130,15 @@ def compile_schema(schema: dict[str, Any]) -> Schema:
         raise ValueError(f"this is not a valid JSON Schema: {reason}") from None
 
 
+def draft_of(schema: dict[str, Any]) -> Any:
+    """Return the validator class of the draft that a valid schema names; by default the latest."""
+    try:
+        return jsonschema_rs.validator_cls_for(schema)
+    except jsonschema_rs.ReferencingError:
+        # A valid schema may name a single vocabulary in place of a draft.
+        return jsonschema_rs.Draft202012Validator
+
+
 def _pointer(error: jsonschema_rs.ValidationError) -> str:
     """Return the location of an error within the value, as a JSON Pointer (RFC 6901)."""
     return "".join(
@@ -190,7 +199,7 @@ class Expansion:
     """Copies one valid schema, with each reference replaced by its target."""
 
     def __init__(self, root: dict[str, Any]) -> None:
-        draft = jsonschema_rs.validator_cls_for(root)
+        draft = draft_of(root)
         self._is_old = draft in _OLD_DRAFTS
         self._id = "id" if draft is jsonschema_rs.Draft4Validator else "$id"
         self._named: dict[tuple[str, str], Any] = {(_ROOT, ""): root}
