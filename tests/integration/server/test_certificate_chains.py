@@ -11,6 +11,7 @@ from tests.support.inputs.certificates import Authority
 from tests.support.processes.command_line import CREDENTIALS, nun_db
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import LIMIT, wait_until
+from tests.support.processes.ports import free_ports
 from tests.support.processes.workers import paused, worker_of
 
 
@@ -64,3 +65,17 @@ def test_the_port_that_verifies_peers_sends_the_chain(start: Start, tmp_path: Pa
     endpoint = issue_full_chain(root, tmp_path, "first")
     node = start(variables={"NUN_TCP_ADDR": endpoint, "NUN_PEER_CA": str(root.file)})
     assert verified_issuer(node.address("TCP"), root) == "first"
+
+
+def test_a_node_that_connects_to_a_peer_sends_its_chain(start: Start, tmp_path: Path) -> None:
+    root = Authority(tmp_path / "root")
+    endpoint = issue_full_chain(root, tmp_path, "first")
+    files = "trustRoots=../root:certificate=../fullchain.pem:privateKey=../key.pem"
+    addresses = {port: f"tls:127.0.0.1:{port}:{files}" for port in free_ports(2)}
+    shared = {"NUN_PEER_CA": str(root.file), "NUN_REPLICATE_ADDR": ",".join(addresses.values())}
+    nodes = []
+    for port, address in addresses.items():
+        listener = endpoint.replace("ssl:0:", f"ssl:{port}:")
+        own = {"NUN_TCP_ADDR": listener, "NUN_EXTERNAL_ADDR": address}
+        nodes.append(start(variables=shared | own))
+    wait_until(lambda: all("is formed" in node.log for node in nodes), "the replica set")
