@@ -18,6 +18,9 @@ class Bucket(Prefix):
     def get(self, name: str) -> tuple[bytes, str] | None:
         return (self.objects[name], "tag") if name in self.objects else None
 
+    def age(self, name: str) -> int:
+        return 0
+
     def names(self) -> set[str]:
         return self.objects.keys() - {"manifest"}
 

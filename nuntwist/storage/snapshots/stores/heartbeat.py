@@ -2,7 +2,7 @@
 
 A node rewrites the object ``PREFIX/running`` with its id and random bytes. A new node watches that
 object before it downloads the snapshots. If the object changes, another node is running. If it
-stays the same, its writer has crashed. No clocks are compared.
+stays the same, its writer has crashed. Only the clock of the S3 service is used.
 
 A stopping node deletes the object, or leaves a *farewell* in it if the prefix has all its writes.
 The next node of any release overwrites that, so a farewell counts for one start.
@@ -30,6 +30,8 @@ RUNNING: Final = "running"
 BEAT_SECONDS: Final = 10
 QUIET_SECONDS: Final = 3 * BEAT_SECONDS
 """A node counts as dead when the object has not changed for this long."""
+LEAST_SECONDS: Final = BEAT_SECONDS + 2
+"""Even an old object is watched for this long, because S3 may just have returned from an outage."""
 POLL_SECONDS: Final = 1
 STOP_SECONDS: Final = 5
 """How long a stopping node waits for its last request."""
@@ -47,6 +49,9 @@ class _Prefix(Protocol):
 
     def get(self, name: str) -> tuple[bytes, str] | None:
         """Return the content and the ETag of an object; None if it does not exist."""
+
+    def age(self, name: str) -> int:
+        """Return the seconds since an object was written; 0 if that is unknown."""
 
     def put(self, name: str, file: BinaryIO, **condition: str) -> str:
         """Write an object, and return its ETag."""
@@ -108,12 +113,15 @@ class PrefixHeartbeat:
         crashed, or None if there is no object."""
         if seen is None or _STOPPED in seen[0]:
             return seen
+        # If each start waited for the whole time, a liveness probe could end every one of them.
+        credit = min(self._prefix.age(RUNNING), max(0, QUIET_SECONDS - LEAST_SECONDS))
+        seconds = QUIET_SECONDS - credit
         _logger.warn(
             "waiting up to {seconds} s to see whether another node still runs on {place}",
-            seconds=QUIET_SECONDS,
+            seconds=seconds,
             place=self._prefix.uri(),
         )
-        for _ in range(QUIET_SECONDS // POLL_SECONDS):
+        for _ in range(seconds // POLL_SECONDS):
             self._sleep(POLL_SECONDS)
             found = self._prefix.get(RUNNING)
             if found is None or _STOPPED in found[0]:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import UTC, datetime
 from hashlib import sha256
+from io import BytesIO
 from typing import Any
 from unittest.mock import Mock
 
@@ -13,7 +15,7 @@ from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.heartbeat import RUNNING, PrefixHeartbeat
 from nuntwist.storage.snapshots.stores.manifest import encode
-from nuntwist.storage.snapshots.stores.s3 import MANIFEST, BucketCopy
+from nuntwist.storage.snapshots.stores.s3 import MANIFEST, BucketCopy, Prefix
 from tests.support.memory_nodes.bucket import Bucket
 
 OTHER = b"of another node"
@@ -77,11 +79,42 @@ def test_a_new_node_refuses_the_prefix_of_a_running_one_and_changes_nothing() ->
     assert (place.objects, place.history) == ({RUNNING: OTHER}, [])
 
 
-def test_the_successor_of_a_crashed_node_waits_for_thirty_seconds() -> None:
+@pytest.mark.parametrize(("age", "seconds"), [(0, 30), (7, 23), (18, 12), (25, 12), (86_400, 12)])
+def test_the_successor_of_a_crashed_node_waits_until_the_object_is_old(
+    age: int, seconds: int
+) -> None:
     place = Place(running=OTHER)
+    place.age = lambda name: age
     PrefixHeartbeat(place, place.sleep).claim()
-    assert place.seconds == 30
+    assert place.seconds == seconds
     assert place.objects[RUNNING] != OTHER
+
+
+def test_a_node_that_could_not_reach_the_service_keeps_its_prefix() -> None:
+    place = Place(running=b"from before the outage")
+    place.age = lambda name: 600
+    place.events[11] = lambda: place.objects.update(running=OTHER)
+    with pytest.raises(StartError, match="Another node is running"):
+        PrefixHeartbeat(place, place.sleep).claim()
+
+
+@pytest.mark.parametrize(
+    ("headers", "age"),
+    [
+        ({"date": "Sat, 01 Jan 2000 12:00:25 GMT"}, 25),
+        ({"date": "Sat, 01 Jan 2000 11:59:00 GMT"}, 0),
+        ({"date": "noon"}, 0),
+        ({}, 0),
+    ],
+)
+def test_an_age_is_measured_by_the_clock_of_the_service(headers: dict[str, str], age: int) -> None:
+    client = Mock()
+    client.get_object.return_value = {
+        "Body": BytesIO(),
+        "LastModified": datetime(2000, 1, 1, 12, tzinfo=UTC),
+        "ResponseMetadata": {"HTTPHeaders": headers},
+    }
+    assert Prefix(client, "bucket", "shop").age(RUNNING) == age
 
 
 def test_the_wait_ends_when_the_predecessor_stops() -> None:
