@@ -26,11 +26,11 @@ from nuntwist.cli.archive_files import S3, exists, remove_prefix, writing
 from nuntwist.cli.archive_options import DISCARD
 from nuntwist.cli.archive_transfer import INTERRUPTED, fetch, node_state
 from nuntwist.cli.classic_client import RemoteNode
+from nuntwist.cli.disk_space import COPIES, excess_of_copies, lack_of_space
 from nuntwist.cli.files.backup_folder import BackupFolder
 from nuntwist.cli.files.backups import FileBackup
 from nuntwist.cli.offline_restore import (
     give_to_owner_of,
-    lack_of_space,
     private_node,
     recover_from_interruption,
 )
@@ -108,7 +108,12 @@ class ReplacedData:
             self.add_instructions(folder, [*_connection_options(), *restore])
 
     def new_folder(self, place: str) -> str:
-        """Return an unused folder in a directory or an S3 prefix. Only its owner can open it."""
+        """Return an unused folder in a directory or an S3 prefix. Only its owner can open it.
+
+        :raise CliError: if earlier copies already take more of the disk than it has left.
+        """
+        if not place.startswith(S3) and (reason := excess_of_copies(Path(place))):
+            raise CliError(reason)
         for seconds in count(int(time.time())):
             folder = f"{place}/{time.strftime('replaced-%Y%m%dT%H%M%SZ', time.gmtime(seconds))}"
             if _claim(folder):
@@ -172,7 +177,7 @@ def _refusal(reason: str) -> CliError:
 
 def require_space_beside_copy(directory: Path, size: int) -> None:
     """Refuse a restore whose ``size`` bytes have fitted into a directory only without the copy."""
-    if reason := lack_of_space(directory, size):
+    if reason := lack_of_space(directory, size, has_own_copy=True):
         raise _refusal(f"beside the copy, the restore {reason}")
 
 
@@ -233,12 +238,14 @@ def write_copy(node: RemoteNode, names: Sequence[str], archive: str) -> list[str
     :param names: databases that exist; empty for all.
     :return: the options that a restore of this backup needs.
     """
+    folders = Path(archive).parents
+    place = next((folder.parent for folder in folders if folder.match(COPIES)), folders[0])
 
     def take(data: bytes, _: list[LogEntry]) -> None:
         files.keep_alive()
-        directory = Path(archive).parent
-        if not archive.startswith(S3) and lack_of_space(directory, len(data)):
-            raise CliError(f"the disk of {directory.parent} has too little free space")
+        is_local = not archive.startswith(S3)
+        if is_local and (reason := lack_of_space(place, len(data), has_own_copy=True)):
+            raise CliError(f"the copy {reason}")
         write(data)
 
     with (

@@ -13,7 +13,7 @@ import pytest
 
 from nuntwist.cli import offline_restore, replaced
 from nuntwist.cli.files.backup_folder import BackupFolder
-from nuntwist.cli.output import interruptible
+from nuntwist.cli.output import CliError, interruptible
 from nuntwist.files.stores import NoRoom
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
@@ -97,6 +97,67 @@ def test_without_room_for_the_copy_nothing_changes_until_the_data_is_discarded(
     assert (outcome.status, instructions(outcome.out)) == (0, [])
     assert order(node) != "new"
     assert list(place.iterdir()) == []
+
+
+def free_space(monkeypatch: pytest.MonkeyPatch, free: int) -> None:
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(total=1 << 20, free=free))
+
+
+def earlier_copy(place: Path, day: int) -> Path:
+    folder = place / f"replaced-200001{day:02}T000000Z"
+    folder.mkdir(parents=True)
+    return folder
+
+
+@pytest.mark.parametrize("command", REPLACING)
+def test_a_restore_is_refused_when_earlier_copies_exceed_the_free_space(
+    run: Run, node: MemoryNode, place: Path, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    for day in (1, 2):
+        (earlier_copy(place, day) / "data.nun").write_bytes(bytes(100_000))
+    free_space(monkeypatch, 199_999)
+    outcome = run(*A, *command.split())
+    is_refused(outcome, f"{place}/replaced-*, take 1 MiB")
+    is_refused(outcome, "add --discard-replaced")
+    assert order(node) == "new"
+    assert run(*A, *command.split(), "--discard-replaced").status == 0
+    assert order(node) != "new"
+    assert [path.stat().st_size for path in place.glob("*/*")] == [100_000] * 2
+
+
+def test_an_uploaded_file_counts_once_and_only_if_just_the_copies_have_it(
+    run: Run, place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    upload = tmp_path / "upload"
+    upload.write_bytes(bytes(200_000))
+    for day in (1, 2):
+        (earlier_copy(place, day) / "upload").hardlink_to(upload)
+    free_space(monkeypatch, 150_000)
+    assert run(*A, "restore", "--force", "x").status == 0
+    upload.unlink()
+    is_refused(run(*A, "restore", "--force", "x"), "replaced-*")
+    free_space(monkeypatch, 250_000)
+    assert run(*A, "restore", "--force", "x").status == 0
+
+
+def test_a_lack_of_space_names_the_earlier_copies(
+    run: Run, place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill_disk(monkeypatch)
+    assert "replaced-*" not in run(*A, "restore", "--force", "x").err
+    (earlier_copy(place, 1) / "data.nun").write_bytes(bytes(100))
+    is_refused(run(*A, "restore", "--force", "x"), f"{place}/replaced-*")
+    monkeypatch.setenv("NUN_DBS_DIR", str(place))
+    with pytest.raises(CliError, match=r"/replaced-\*, take"):
+        offline_restore.check_disk_space(1)
+
+
+def test_the_printed_command_works_for_a_path_with_special_spaces(
+    run: Run, node: MemoryNode, place: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(place / "a\u00a0b\u3000\U0001f469\u200d\U0001f4bb"))
+    get_back(run, run(*A, "restore", "--force", "x").out)
+    assert order(node) == "new"
 
 
 def test_the_way_back_leaves_revoked_credentials_revoked(
