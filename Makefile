@@ -1,5 +1,5 @@
 # Two commands matter: `make run` starts a node, `make test` checks the project.
-# Needed: make and Python 3.15 or later with its venv module; the rest is installed into .venv.
+# Needed: make and Python 3.15 with its venv module; the rest is installed into .venv.
 
 PYTHON ?= python3
 VENV ?= .venv
@@ -212,7 +212,7 @@ clean:
 # The project is installed in editable mode (-e), so it is reinstalled only after a change of
 # pyproject.toml or the pins. The stamp files record what is installed.
 $(VENV)/.python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15) and "Python 3.15 or later is needed: make PYTHON=python3.15 ...")'
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15) and "Python 3.15 is needed: make PYTHON=python3.15 ...")'
 	$(PYTHON) -m venv $(VENV)
 	touch $@
 
