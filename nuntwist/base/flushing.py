@@ -43,10 +43,17 @@ def flush_to_disk(descriptor: int, *, with_times: bool = True) -> None:
 
 
 def sync_directory(path: str | Path) -> None:
-    """Flush a directory, which makes the names in it durable."""
+    """Flush a directory, which makes the names in it durable.
+
+    Some file systems, such as the shared folders of virtual machines, cannot do that. As in
+    PostgreSQL, that is no error, because nothing better can be done there.
+    """
     descriptor = os.open(path, os.O_RDONLY)
     try:
         flush_to_disk(descriptor)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.EBADF, errno.ENOTSUP):
+            raise
     finally:
         os.close(descriptor)
 
