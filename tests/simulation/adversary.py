@@ -21,6 +21,7 @@ from typing import Final
 from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.shared_log.entries import CALL_SECONDS
+from nuntwist.commit.log_health import HUNG_SECONDS
 from nuntwist.errors import CommandError
 from nuntwist.testing import PASSWORD, USER
 from tests.simulation.acknowledged_writes import Violation
@@ -75,6 +76,7 @@ class Adversary:
         for node in cluster.living:
             node.disk.room = None
             node.disk.failing.clear()
+            node.flush_hangs = False
             if node.lives and node.process.paused:
                 node.process.resume()
             cluster.restart(node)
@@ -275,6 +277,18 @@ class Adversary:
             node.disk.failing[operation] = errno.EIO
             yield self._up_to(3.0)
             node.disk.failing.clear()
+
+    def do_flush_hangs(self) -> Steps:
+        """Let no flush end for a while: on one node, on the primary, or on all nodes at once."""
+        cluster = self._cluster
+        primaries = [node for node in cluster.living if _has_won(node)]
+        nodes = self._rng.choice(([self._node()], primaries, primaries, list(cluster.living)))
+        self._trace(f"flushes hang on {[node.place for node in nodes]}")
+        for node in nodes:
+            node.flush_hangs = True
+        yield self._rng.uniform(0.8, 1.6) * HUNG_SECONDS
+        for node in nodes:
+            node.flush_hangs = False
 
     def do_restore(self) -> Steps:
         """Restore a member from an old copy of its files, at the worst time: a second member has

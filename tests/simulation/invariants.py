@@ -159,7 +159,15 @@ class Invariants:
         for other in self._nodes:
             if other is not node and other.running and _serve_both(node, other):
                 raise Violation(f"node {other.place} serves, and node {node.place} is primary")
-        self.promises.check_primary(node.place, set_id, number, self.end_of(node))
+        self.promises.check_primary(node.place, set_id, number, self._end_with_waiting(node))
+
+    def _end_with_waiting(self, node: SimulatedNode) -> bytes:
+        """The hash of a node's log, with the records of other nodes that wait for its disk."""
+        known = self._seen[node.place].log
+        for index in range(node.oplog.last.index, known[-1][0] if known else 0, -1):
+            if hashed := self._hashes.get((node.oplog.epoch_at(index) or NO_EPOCH, index)):
+                return hashed
+        return self.end_of(node)
 
     def end_of(self, node: SimulatedNode) -> bytes:
         """The hash of the whole log of a node."""

@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from twisted.internet.defer import Deferred, execute
+from twisted.internet.task import deferLater
 
 from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.app.layer import ApplicationLayer
@@ -111,6 +112,7 @@ class SimulatedNode:
     :ivar generation: the number of its predecessors at this address.
     :ivar disk: its data directory, with log and snapshots.
     :ivar identity_files: hold its id and its epoch; they are small, so they fit on a full disk.
+    :ivar flush_hangs: while this is set, no flush of the log ends.
     :ivar wall_offset: the error of its wall clock, in seconds.
     :ivar on_written: called with the log index of the first operation, and with the records, when
         records are written to its log.
@@ -143,6 +145,7 @@ class SimulatedNode:
         self.disk = SimulatedFiles()
         self.identity_files.made = 1
         self._older = self.identity_files, self.disk
+        self.flush_hangs = False
         self.wall_offset = 0.0
         self.running = False
         self.lives = 0
@@ -214,6 +217,11 @@ class SimulatedNode:
         self.process.callLater(self._rng.uniform(*FLUSH), work)
         return done
 
+    def _in_log_thread(self, function: Callable[..., Any], *arguments: Any) -> Deferred[Any]:
+        if self._starts or not self.flush_hangs:
+            return self._in_thread(function, *arguments)
+        return deferLater(self.process, TICK_SECONDS, self._in_log_thread, function, *arguments)
+
     # -- life cycle --------------------------------------------------------------------------
 
     def configure(self, **settings: Any) -> None:
@@ -254,6 +262,7 @@ class SimulatedNode:
     def _tick(self) -> None:
         if self.running:
             self.oplog.tick()
+            self.node.journal.log_health.check(TICK_SECONDS)
             self.node.snapshots.take_if_due().addErrback(lambda reason: reason.trap(CommandError))
             self.process.callLater(TICK_SECONDS, self._tick)
 
@@ -281,12 +290,13 @@ class SimulatedNode:
         self._observed = _ObservedOplog(
             self.disk,
             self.node_id,
-            self._in_thread,
+            self._in_log_thread,
             self._config.max_oplog_bytes,
             self._config.durability,
             lambda reason: self.on_log_failed(),
             accept_torn_write=partial(accept_torn_write, identity, storage),
             accept_loss=partial(accept_loss, identity),
+            flushed_before_commits=identity.hard_state.flushes,
         )
         oplog: IOplog = self._observed
         storage.open()

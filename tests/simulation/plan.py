@@ -146,6 +146,8 @@ PLANS: Final[Mapping[str, Plan]] = {
     "failovers": Plan(faults=("depose", "crash-ahead", "crash-in-election"), in_turn=True),
     # Disks fill up or fail, together with network faults and stops.
     "full": Plan(faults=("disk-full", "disk-fails", "drop", "isolate", "stop")),
+    # Flushes hang for long enough that a primary hands over its role.
+    "hung": Plan(writers=2, pages=1, seconds=20.0, faults=("flush-hangs", "drop", "crash")),
     # The nodes start for the first time in random order, while connections fail.
     # Each may create a replica set of its own.
     "starts": replace(_STARTS, config=NodeConfig(write_concern="majority", election_quorum="auto")),
@@ -205,6 +207,7 @@ PLANS: Final[Mapping[str, Plan]] = {
         config=replace(_ENGINE.config, durability="disk"),
         faults=(*_ENGINE.faults, "disk-fails"),
     ),
+    "engine-hung": replace(_ENGINE, seconds=20.0, faults=("flush-hangs", "drop", "crash")),
     "engine-failovers": replace(
         _ENGINE,
         faults=("cut-off-primary", "crash-ahead", "crash-in-election", "engine-slow", "stop"),
@@ -268,6 +271,7 @@ MIX: Final[Sequence[str]] = (
     "readers-starts",
     "bursts",
     "from-snapshots",
+    "hung",
 )
 """The names of the plans that consecutive seeds cycle through."""
 ENGINE_MIX: Final[Sequence[str]] = (
@@ -279,6 +283,7 @@ ENGINE_MIX: Final[Sequence[str]] = (
     "engine-forgets",
     "engine-partitions",
     "engine-rules",
+    "engine-hung",
 )
 """The names of the plans that consecutive seeds cycle through with ``--engine``."""
 

@@ -20,7 +20,7 @@ from nuntwist.cluster.replica import Replica
 HAND_OVER_SECONDS: Final = 3.0
 """Seconds that a stopping primary waits for another node to take over."""
 FAILOVER_SECONDS: Final = 1.0
-"""Seconds that a primary whose log refuses writes waits for another member to catch up, before it
+"""Seconds that a primary that cannot write its log waits for another member to catch up, before it
 hands over its role anyway."""
 CHECK_SECONDS: Final = 0.01
 """Seconds between two checks of whether the hand-over has finished."""
@@ -36,7 +36,7 @@ class HandOver:
         self._replica = replica
         self._node_state = replica.node_state
         self._primary = primary
-        self._refused_since: float | None = None
+        self._failing_since: float | None = None
 
     def run(self, for_good: bool = True) -> Deferred[None]:
         """Hand over, if this node is primary. New writes of clients wait for the next primary.
@@ -85,19 +85,20 @@ class HandOver:
                 voter.election.step_down()
 
     def check_log(self) -> None:
-        """Hand over if the log of this primary refuses writes: the disk is full or has failed."""
+        """Hand over if the disk of this primary is full, has failed, or hangs."""
         peers = self._voter.peers
         if self._voter.can_write or not self._node_state.is_elected:
-            self._refused_since = None
+            self._failing_since = None
             return
         now = peers.clock.seconds()
         found = self._primary.successor()
-        if self._refused_since is None:
-            self._refused_since = now
-        if found is not None and (not found[1] or now >= self._refused_since + FAILOVER_SECONDS):
+        if self._failing_since is None:
+            self._failing_since = now
+        if found is not None and (not found[1] or now >= self._failing_since + FAILOVER_SECONDS):
             _logger.error(
-                "the log refuses writes, so the node at {address} is asked to become primary; the"
-                " last {missing} entries are only on this node",
+                "this node cannot write its log ({fault}), so the node at {address} is asked to"
+                " become primary; the last {missing} entries are only on this node",
+                fault=self._voter.log_health.fault,
                 address=peers.names(found[0]),
                 missing=found[1],
             )

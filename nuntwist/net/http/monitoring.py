@@ -270,14 +270,14 @@ class Monitoring(Resource):
         yield "data_memory_bytes", "Estimated memory of all databases.", memory.used
         yield "data_memory_limit_bytes", "NUN_MAX_MEMORY in effect; 0 for no limit.", memory.limit
 
-        failing = oplog.refusal is not None
+        failing = journal.log_health.fault is not None
         pending = max(0, view.last - journal.durable)
         yield "log_size_bytes", "Size of the operation log on disk.", oplog.size
         yield "log_operations", "Entries in the operation log.", oplog.count
         yield "log_last_index", "Log index of the last entry.", view.last
         yield "log_committed_index", "Highest log index that a majority has.", view.committed
         yield "log_pending_operations", "Entries not yet as durable as configured.", pending
-        yield "log_failing", "1 while the disk is full or broken, so that writes fail.", failing
+        yield "log_failing", "1 while the disk is full or broken, or a flush hangs.", failing
 
         if last := counters.snapshot_at:
             name = "snapshot_last_success_timestamp_seconds"

@@ -13,6 +13,7 @@ from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.members import Hello, Membership
 from nuntwist.cluster.bully.membership.peers import BullyPeers
 from nuntwist.cluster.peers.table import ReplicaSetOptions
+from nuntwist.commit.log_health import LogHealth
 from nuntwist.commit.node_state import NodeState
 from nuntwist.testing import HeapClock, MemoryOplog
 from nuntwist.testing.conformance.oplog_entries import run
@@ -60,7 +61,9 @@ class LoneVoter(Voter):
         for index in (1, 2, 3):
             oplog.append(EPOCH, run(index, 1))
         identity = Mock(epoch=EPOCH, copied=False, hard_state=Mock(incomplete=False, reached=0))
-        super().__init__(peers, identity, oplog, random.Random(1), 5_000, Mock(), Mock())
+        super().__init__(
+            peers, identity, oplog, LogHealth(oplog), random.Random(1), 5_000, Mock(), Mock()
+        )
         self.election = self.events = Mock()
         self.replica = Mock(
             node_state=NodeState(),

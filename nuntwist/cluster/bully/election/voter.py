@@ -17,6 +17,7 @@ from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.election.quorum import is_quorum
 from nuntwist.cluster.bully.membership.peers import BullyPeers
 from nuntwist.cluster.hard_state import NodeIdentity
+from nuntwist.commit.log_health import LogHealth
 from nuntwist.interfaces import IElection, IElectionEvents, IOplog, IVoter
 
 TRANSITIONS: Final = 100
@@ -50,6 +51,7 @@ class Voter:
     peers: BullyPeers
     identity: NodeIdentity
     oplog: IOplog
+    log_health: LogHealth
     rng: random.Random
     started: int
     updated: Callable[[], None]
@@ -90,8 +92,13 @@ class Voter:
 
     @property
     def last(self) -> Position:
-        """Where the log ends."""
+        """Where the log ends, as far as an election must respect it."""
         last: Position = self.oplog.last
+        if self.log_health.is_hung:
+            # This node has not acknowledged the entries that wait for its disk, and cannot send
+            # them. If they counted, a former primary would outrank every candidate.
+            durable = self.oplog.durable
+            return Position(self.oplog.epoch_at(durable) or last.epoch, durable)
         return last
 
     @property
@@ -101,8 +108,8 @@ class Voter:
 
     @property
     def can_write(self) -> bool:
-        """Whether the log accepts new entries. If not, this node could not begin an epoch."""
-        return self.oplog.refusal is None
+        """Whether the log stores new entries. If not, this node could not begin an epoch."""
+        return self.log_health.fault is None
 
     @property
     def incomplete(self) -> Set[int]:

@@ -127,7 +127,7 @@ function troubles({
   accounts_failing,
   warnings = [],
 }) {
-  const disk = "The disk is full or broken, so writes fail. See the server log.";
+  const disk = "The disk is full or broken, or hangs. See the server log.";
   return [
     not_serving && notice("bad", `The data here may be out of date: ${not_serving}.`),
     obstacle && !not_serving && !log_failing && notice("bad", `Writes fail: ${obstacle}.`),
