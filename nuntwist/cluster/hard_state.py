@@ -332,7 +332,7 @@ class NodeIdentity:
         """
         # Use the disk space that is reserved for this file, so that a node can start and vote on a
         # full disk.
-        with self._files.spare_block():
+        with self._files.spare_space():
             write_durably(self._files, FILE_NAME, self._content())
 
     def _content(self) -> Iterator[bytes]:

@@ -23,7 +23,10 @@ from nuntwist.errors import StartError
 GITIGNORE_NAME = ".gitignore"
 LOCK_NAME = "lock"
 SPARE_NAME: Final = "spare"
-"""A file of one disk block, which :meth:`DiskFiles.spare_block` frees when space is needed."""
+"""A file that :meth:`DiskFiles.spare_space` deletes when space is needed."""
+SPARE: Final = 1 << 20
+"""Its bytes, capped at a sixteenth of the disk. XFS creates no file unless dozens of blocks are
+free."""
 
 RESERVE: Final = 64 << 20
 """The bytes of disk space that the log preallocates, capped at a sixteenth of the disk."""
@@ -51,7 +54,6 @@ used, because it would change the file's size."""
 _KEEP_SIZE: Final = 1
 _STATX: Final = getattr(_LIBC, "statx", None)
 """The system call that returns the creation time of a file; ``os.stat`` on Linux does not."""
-_BLOCK: Final = 4096
 _AT_FDCWD: Final = -100
 _STATX_BTIME: Final = 0x800
 _STATX_SIZE: Final = 256
@@ -205,9 +207,9 @@ class DiskFiles:
         self.sync_names()
 
     @contextmanager
-    def spare_block(self) -> Iterator[None]:
+    def spare_space(self) -> Iterator[None]:
         """Delete the spare file temporarily, so that a small file can be replaced on a full disk.
-        The block that the replaced file frees becomes the new spare file."""
+        The space that the replaced file frees goes to the new spare file."""
         path = self._path(SPARE_NAME)
         with suppress(OSError):
             os.remove(path)
@@ -215,7 +217,8 @@ class DiskFiles:
             yield
         finally:
             with suppress(OSError), DiskHandle(path) as spare:
-                spare.write(bytes(_BLOCK))
+                disk = os.fstatvfs(spare.fileno())
+                spare.write(bytes(min(SPARE, disk.f_blocks * disk.f_frsize // 16) or SPARE))
 
     def ignore_in_git(self) -> None:
         """Give an empty directory a ``.gitignore``, so that no data is committed by accident.
@@ -469,7 +472,7 @@ class MemoryFiles:
         del self.contents[name]
 
     @contextmanager
-    def spare_block(self) -> Iterator[None]:
+    def spare_space(self) -> Iterator[None]:
         yield
 
     def lock(self) -> None:

@@ -16,6 +16,10 @@ from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import pieces_of
 
 FLUSHED: Final = "oplog.flushed"
+CAUSES: Final = (
+    "as after a fault of the disk, or in a copy that was made while the node was running"
+)
+"""Such a copy can have a later version of this file than of the log."""
 _DIGITS: Final = 20
 
 
@@ -50,4 +54,4 @@ def lost_entries(name: str, offset: int, last: int, flushed: int) -> CorruptData
     """Return the error for a log whose intact entries end in the segment ``name`` at ``offset``,
     with a log index ``last`` that is below ``flushed``."""
     reason = f"a part that had been flushed is zeros or missing (entries {last + 1} to {flushed})"
-    return CorruptData(name, offset, reason)
+    return CorruptData(name, offset, f"{reason}, {CAUSES}")

@@ -22,7 +22,7 @@ from nuntwist.base.file_access import Files, Handle
 from nuntwist.base.log_entry import STAMP, START, Epoch, LogEntry, Position
 from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import pieces_of, write_all, write_durably
-from nuntwist.storage.oplog.flushed_index import forget_flushed, read_flushed
+from nuntwist.storage.oplog.flushed_index import CAUSES, forget_flushed, read_flushed
 from nuntwist.storage.oplog.record import HEAD_SIZE, Record, decode, find_headers, records
 from nuntwist.storage.oplog.torn_writes import FLUSHED_ZEROS, TornWrite, end_of_data
 
@@ -146,7 +146,7 @@ class Segment:
         for header in find_headers(file, self.size + 1, end):
             if header.first > self.last + 1:
                 if self.last < flushed:
-                    raise CorruptData(self.name, self.size, FLUSHED_ZEROS)
+                    raise CorruptData(self.name, self.size, f"{FLUSHED_ZEROS}, {CAUSES}")
                 if self.last < header.committed:
                     raise TornWrite(self.name, self.size, header.committed)
         if self.last < flushed:

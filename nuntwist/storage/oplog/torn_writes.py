@@ -16,9 +16,9 @@ from nuntwist.errors import CorruptData
 
 SECTOR: Final = 512
 FLUSHED_ZEROS: Final = "a part that had been flushed is zeros"
-MAX_SEARCHED: Final = 128 << 10
-"""The largest record that is searched for a changed bit. The search is slow, and in a much larger
-record it would find a bit by chance."""
+MAX_SEARCHED: Final = 4 << 10
+"""The largest record that is searched for a changed bit. A torn write can match a bit by chance,
+which prevents the start: once in 130,000 tears at this size, and more often in a larger record."""
 _PIECE: Final = 1 << 12
 _ZEROS: Final = bytes(_PIECE)
 _POLYNOMIAL: Final = 0xEDB88320

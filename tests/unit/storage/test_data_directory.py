@@ -5,12 +5,13 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+from pathlib import Path
 
 import pytest
 
 from nuntwist.base.flushing import flush_to_disk
 from nuntwist.errors import StartError
-from nuntwist.storage.data_directory import replace_durably, write_all
+from nuntwist.storage.data_directory import DiskFiles, replace_durably, write_all
 from tests.support.memory_nodes.simulated_files import SimulatedFiles, Stopped
 
 
@@ -206,3 +207,11 @@ def test_a_flush_on_macos_falls_back_to_fsync_only_where_a_full_flush_is_not_sup
         except OSError:
             created.append("raised")
     assert created == calls
+
+
+def test_the_spare_file_frees_enough_blocks_for_xfs_to_create_a_file(tmp_path: Path) -> None:
+    files = DiskFiles(str(tmp_path))
+    for _ in range(2):
+        with files.spare_space():
+            assert not (tmp_path / "spare").exists()
+        assert (tmp_path / "spare").stat().st_size == 1 << 20

@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import errno
 import random
+import zlib
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
+from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.cluster.hard_state import NodeIdentity
-from nuntwist.errors import CorruptData
+from nuntwist.errors import CorruptData, StartError
 from nuntwist.server.data_loading import accept_loss, accept_torn_write
 from nuntwist.storage.oplog.flushed_index import FLUSHED
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.repair import carry_out, plan
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD, segment_name
-from nuntwist.storage.oplog.torn_writes import SECTOR
+from nuntwist.storage.oplog.torn_writes import SECTOR, is_torn
 from nuntwist.testing import memory_storage
 from nuntwist.testing.conformance.oplog_entries import EPOCH, run
 from tests.support.memory_nodes.simulated_files import SimulatedFiles
+from tests.support.memory_sets.quiet_set import QuietSet
 
 NAME = segment_name(1)
 
@@ -143,7 +148,7 @@ def test_the_loss_of_flushed_entries_stops_the_start_after_a_crash(damage: str) 
     else:
         zero(files, 2 * SECTOR if damage == "sectors" else ends[9])
     before = files.copy()
-    with pytest.raises(CorruptData, match=r"had been flushed .* to 100"):
+    with pytest.raises(CorruptData, match=r"had been flushed .* to 100.* node was running"):
         opened(files)
     assert files.contents == before.contents
     repair = plan(files)
@@ -168,3 +173,59 @@ def test_a_node_of_a_replica_set_starts_without_flushed_entries(state: dict[str,
     FileOplog(files, 1, accept_loss=partial(accept_loss, identity)).open()
     assert identity.hard_state.incomplete == ("formed" in state)
     assert opened(files).last.index == 10
+
+
+def test_a_hole_in_a_copy_of_a_running_node_names_that_cause() -> None:
+    files, _ = flushed_and_killed()
+    zero(files, SECTOR, 2 * SECTOR)
+    with pytest.raises(CorruptData, match="a copy that was made while the node was running"):
+        opened(files)
+
+
+@pytest.mark.parametrize("before", ["disk", "interval", "os"])
+@pytest.mark.parametrize("now", ["disk", "interval", "os"])
+def test_a_commit_index_proves_a_flush_only_if_the_previous_run_flushed_each_write(
+    before: str, now: str
+) -> None:
+    nodes = QuietSet(1, durability=before)
+    node = nodes.nodes[1]
+    node.configure(replicate_addresses=())
+    nodes.start()
+    nodes.run(0.1)
+    nodes.ask(1, "create-db d t")
+    torn_at = node.oplog.size
+    for number in range(5):
+        nodes.ask(1, "use-db d t", f"set k{number} {'x' * 2_000}")
+    node.crash()
+    node.disk.contents.pop(FLUSHED, None)
+    start = (torn_at // SECTOR + 1) * SECTOR
+    zero(node.disk, start, start + SECTOR)
+    node.configure(durability=now)
+    if before == "disk":
+        with pytest.raises(CorruptData, match="had been flushed"):
+            node.start()
+    else:
+        node.start()
+        assert nodes.ask(1, "use-db d t", "set after 1")[-1] == "ok \n"
+
+
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT, errno.EIO])
+def test_a_torn_write_is_removed_without_a_copy_only_if_the_disk_is_full(
+    number: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files, _ = written(b"a", b"b" * 3_000)
+    zero(files, SECTOR, 2 * SECTOR)
+    monkeypatch.setattr(files, "create", Mock(side_effect=OSError(number, "it has failed")))
+    if number == errno.EIO:
+        with pytest.raises(StartError, match="it has failed"):
+            opened(files)
+        return
+    with capturedLogs() as events:
+        assert opened(files).last.index == 1
+    assert "removed without a copy, because the disk is full" in formatEvent(events[0])
+
+
+def test_a_large_torn_record_is_not_taken_for_a_changed_bit_by_chance() -> None:
+    torn = b"a" * 60_000 + bytes(2 * SECTOR) + b"a" * 60_000
+    # The lost sectors happen to change the checksum as the first bit of the record would.
+    assert is_torn(torn, 0, len(torn), zlib.crc32(b"`" + torn[1:]))
