@@ -87,18 +87,21 @@ class HandOver:
     def check_log(self) -> None:
         """Hand over if the disk of this primary is full, has failed, or hangs."""
         peers = self._voter.peers
-        if self._voter.can_write or not self._node_state.is_elected:
+        health = self._voter.log_health
+        if health.fault is None or not self._node_state.is_elected:
             self._failing_since = None
             return
         now = peers.clock.seconds()
         found = self._primary.successor()
         if self._failing_since is None:
             self._failing_since = now
-        if found is not None and (not found[1] or now >= self._failing_since + FAILOVER_SECONDS):
+        if found is None or not health.must_hand_over:
+            return
+        if not found[1] or now >= self._failing_since + FAILOVER_SECONDS:
             _logger.error(
                 "this node cannot write its log ({fault}), so the node at {address} is asked to"
                 " become primary; the last {missing} entries are only on this node",
-                fault=self._voter.log_health.fault,
+                fault=health.fault,
                 address=peers.names(found[0]),
                 missing=found[1],
             )

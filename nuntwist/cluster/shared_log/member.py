@@ -437,7 +437,7 @@ class SharedLogMember:
 
     @property
     def _may_lead(self) -> bool:
-        is_able = self.follower.lacks is None and self.replica.journal.log_health.fault is None
+        is_able = self.follower.lacks is None and self.replica.journal.log_health.can_lead
         is_barred = self.is_reader or self._is_stopping or self.losses.is_marked
         return self.running and is_able and not is_barred and not self.copy_check.is_stale
 
@@ -558,13 +558,14 @@ class SharedLogMember:
         self._note_pause()
         self.slow_commits.update(self._resumed_at)
         appender = self.appender
-        fault = self.replica.journal.log_health.fault
+        health = self.replica.journal.log_health
+        should_resign = health.must_hand_over and self.statuses.has_successor
         if appender is not None and self._clock.seconds() > appender.heard_at + WRITE_SECONDS:
             reason = f"the engine has not responded for {WRITE_SECONDS:g} s"
             was_paused = self._resumed_at > appender.heard_at and self.engine_health.outage is None
             self._end_epoch("its process was suspended or blocked" if was_paused else reason)
-        elif appender and fault and self.statuses.has_successor and not appender.has_work:
-            self._resign(f"it cannot write its log: {fault}")
+        elif appender and should_resign and not appender.has_work:
+            self._resign(f"it cannot write its log: {health.fault}")
         elif appender is not None:
             self._report_reach(appender)
         self._update()

@@ -37,7 +37,7 @@ class Event(Enum):
     HEARD = "there is a primary"
     OVERTAKEN = "there was a later epoch"
     CUT_OFF = "it has not heard from a majority for too long"
-    FORCED = "an operator asks for an election"
+    FORCED = "an operator asks for an election, or the primary hands over"
 
 
 S = ElectionState

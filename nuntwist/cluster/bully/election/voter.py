@@ -109,7 +109,7 @@ class Voter:
     @property
     def can_write(self) -> bool:
         """Whether the log stores new entries. If not, this node could not begin an epoch."""
-        return self.log_health.fault is None
+        return self.log_health.can_lead
 
     @property
     def incomplete(self) -> Set[int]:
