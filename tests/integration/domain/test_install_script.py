@@ -65,6 +65,10 @@ FOREIGN = {
     "ours, and a site": OURS + BLOG,
     "ours, and an indented site": OURS + "  blog.test { # mine\n  file_server\n  }",
     "a site, and ours": OURS.replace("app.test {", BLOG + "app.test {"),
+    "ours, with a second address": OURS.replace("app.test {", "app.test, blog.test {"),
+    "ours with a quoted brace, and a site": (
+        OURS.replace("app.test {", 'app.test {\n\trespond /x "a \\" { b"') + BLOG
+    ),
     "ours, and an import": OURS + "import sites/*\n",
 }
 
