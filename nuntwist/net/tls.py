@@ -166,7 +166,7 @@ def read_certificates(file: str | Path) -> list[x509.Certificate]:
     :raise ValueError: if a certificate is damaged.
     """
     text = Path(file).read_bytes()
-    if b"BEGIN CERTIFICATE" not in text:
+    if b"CERTIFICATE-----" not in text:
         return []
     try:
         return x509.load_pem_x509_certificates(text)

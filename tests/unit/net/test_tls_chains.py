@@ -74,6 +74,13 @@ def test_each_certificate_of_the_chain_is_sent_once(endpoint: str) -> None:
     assert sent_names(read_context(endpoint).getContext()) == WHOLE_CHAIN
 
 
+def test_the_old_label_of_a_certificate_is_accepted() -> None:
+    full = Path("full")
+    full.write_bytes(full.read_bytes().replace(b" CERTIFICATE-", b" X509 CERTIFICATE-"))
+    context = read_context("ssl:3443:privateKey=key:certKey=full")
+    assert sent_names(context.getContext()) == WHOLE_CHAIN
+
+
 def test_a_reserved_port_keeps_the_chain_that_it_has_read_with_its_privileges() -> None:
     reserved = ReservedPort(r"ssl:3443:privateKey=key:certKey=full:interface=\:\:1:backlog=7")
     Path("full").unlink()
