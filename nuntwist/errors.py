@@ -309,7 +309,7 @@ def reason_of(reason: object) -> str:
     text = getattr(reason, "strerror", None) or str(reason)
     if text.startswith("invalid literal for int()"):
         return f"{text.rpartition(': ')[2]} is not a number"
-    return text[:1].lower() + text[1:]
+    return text[:1].lower() + text[1:].rstrip(".")
 
 
 def damaged_file(error: CorruptData, where: str) -> StartError:
@@ -325,8 +325,8 @@ def damaged_file(error: CorruptData, where: str) -> StartError:
             " gives up the database whose id is in the name of the object."
         )
     return StartError(
-        f"{error}; nothing was changed: `nun-db oplog repair` says what can be done and what would"
-        f" be lost; or restore {where} from a backup."
+        f"{error}; nothing was changed: `nun-db oplog repair`, with NUN_DBS_DIR={where}, says what"
+        " can be done and what would be lost; or restore that directory from a backup."
     )
 
 

@@ -76,14 +76,14 @@ def _json_or_string(text: str) -> Raw | str:
     try:
         return json.decode(text, type=Raw)
     except (MsgspecError, RecursionError) as error:
-        if text.startswith(("{", "[", '"')):
-            _refuse_known_cause(text, error)
+        _refuse_known_cause(text, error)
     return text
 
 
 def _refuse_known_cause(text: str, error: Exception) -> None:
     """Raise CliError if the decoder's error would give a wrong cause."""
-    if cause := cause_of(text.encode(), error):
+    is_meant_as_json = text.lstrip().startswith(("{", "[", '"'))
+    if is_meant_as_json and (cause := cause_of(text.encode(), error)):
         raise CliError(f"The value is invalid: {cause}.") from None
 
 

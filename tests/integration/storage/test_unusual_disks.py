@@ -108,7 +108,7 @@ def test_a_copy_of_a_running_node_names_that_cause_and_starts_after_a_repair(
     status, _, errors = run_to_end(cwd=copy.directory, **copy.variables)
     assert status == 1
     assert "a copy that was made while the node was running" in errors
-    assert "nun-db oplog repair" in errors
+    assert f"`nun-db oplog repair`, with NUN_DBS_DIR={copy.data}," in errors
     assert nun_db("oplog", "repair", "--yes", NUN_DBS_DIR=str(copy.data)).returncode == 0
     with copy:
         assert copy.post("use-db d tok; get early") == "empty;value 1\n"

@@ -25,3 +25,8 @@ def test_an_invalid_value_is_refused_with_its_cause(
 ) -> None:
     with pytest.raises(CliError, match=cause):
         read(text)
+
+
+def test_a_bare_text_with_a_backslash_lacks_quotes() -> None:
+    with pytest.raises(CliError, match="needs double quotes"):
+        keys.json_value(r"C:\ud83d")
