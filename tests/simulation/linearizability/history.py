@@ -42,6 +42,7 @@ REFUSALS: Final = (
     "this node takes no part",
     "not enough replicas",
     "writes are not committed in time",
+    "the primary cannot write its log",
     "the engine is not available",
     "the engine refuses writes",
     "permission denied",
