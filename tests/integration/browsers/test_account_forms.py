@@ -18,7 +18,6 @@ from nuntwist.cli import main
 from tests.support.browsers.domain import served
 from tests.support.browsers.webdriver import Browser, Tab
 from tests.support.processes.dev import Dev
-from tests.support.processes.harness import wait_until
 
 POLICY = "default-src 'self'; img-src 'self' data:"
 ROUND_TRIP_SECONDS = 0.6
@@ -144,10 +143,13 @@ def test_a_form_works_again_after_back(tab: Tab) -> None:
 
 def test_a_form_works_again_after_its_navigation_was_stopped(tab: Tab) -> None:
     click_and_then(tab, "window.stop(); document.body.id = 'stopped'")
-    tab.find("#stopped form:not([aria-busy]) [type=email]")
+    field = tab.find("#stopped form:not([aria-busy]) [type=email]")
+    # The first request may not have left the browser, so only its address identifies the second.
+    field.clear()
+    field.send_keys("second@a.test")
     tab.click(SUBMIT)
     tab.find("[name=code]")
-    wait_until(lambda: len(SlowProxy.posts) == 2, "the second request")
+    tab.expect_text("second@a.test")
 
 
 def test_a_form_that_the_browser_has_refused_can_be_corrected(tab: Tab) -> None:
