@@ -7,6 +7,7 @@ node handles only that form. The arguments of an endpoint string are checked by 
 node listens.
 
 The parsers do no I/O. They raise ValueError with a reason, which the caller puts into its message.
+The client uses this module too, so it imports no other part of nuntwist.
 """
 
 from __future__ import annotations
@@ -164,6 +165,12 @@ def has_credentials(url: str) -> bool:
 def hide_credentials(url: str) -> str:
     """Return a URL for a message, with asterisks for all that may be its user and its password."""
     return _CREDENTIALS.sub(r"\1***@", url)
+
+
+def split_urls(text: str) -> list[str]:
+    """Return the URLs of a list with commas, such as ``NUN_URL``. Refuse or hide credentials first,
+    because a password may contain a comma."""
+    return [url.strip(" ") for url in text.split(",")]
 
 
 def is_postgresql(url: str) -> bool:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from os import PathLike
 from typing import Any, Final, Literal
 from urllib.parse import urlsplit
 
+from nuntwist.base.addresses import has_credentials, split_urls
 from nuntwist.client.errors import Invalid
 from nuntwist.client.proxy import Proxy, proxy_for
 
@@ -50,7 +50,7 @@ class ConnectionSettings:
     @property
     def urls(self) -> list[str]:
         """The URLs of the nodes."""
-        return [self.url] if isinstance(self.url, str) else list(self.url)
+        return urls_of(self.url)
 
     @property
     def uses_tls(self) -> bool:
@@ -66,13 +66,20 @@ def proxies_of(settings: ConnectionSettings) -> dict[str, Proxy | None]:
     return {websocket_url(url): proxy_for(url) for url in settings.urls}
 
 
-def refuse_credentials(url: str) -> None:
-    """Raise :class:`Invalid` if a URL seems to contain a user or a password.
+def urls_of(url: str | Sequence[str]) -> list[str]:
+    """Return the URLs that a program has given as a list, or as a string with commas.
 
-    This is the test of :func:`nuntwist.base.addresses.has_credentials`, which a client does not
-    import.
+    :raise Invalid: if the string seems to contain a user or a password.
     """
-    if re.match(r"(\s*[\w+.-]+://)?+([^:]*+:.*|[^/]*)@", url, re.DOTALL):
+    if not isinstance(url, str):
+        return list(url)
+    refuse_credentials(url)
+    return split_urls(url)
+
+
+def refuse_credentials(url: str) -> None:
+    """Raise :class:`Invalid` if a URL seems to contain a user or a password."""
+    if has_credentials(url):
         raise Invalid("the URL of a node must not contain a user or a password")
 
 

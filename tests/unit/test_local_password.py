@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from nuntwist.client import Admin
 from nuntwist.local_password import (
     NoLocalPassword,
     default_password,
@@ -193,6 +194,13 @@ def test_a_client_sends_the_password_only_to_this_machine(
 ) -> None:
     password = ensure_password(file)
     assert default_password(urls.split()) == (password if is_sent else "nun-pwd")
+
+
+@pytest.mark.parametrize(("other", "is_sent"), [("localhost", True), ("example.com", False)])
+def test_an_admin_considers_each_url_among_commas(file: Path, other: str, is_sent: bool) -> None:
+    password = ensure_password(file)
+    admin = Admin(f"http://127.0.0.1:1,http://{other}")
+    assert admin.inner._settings.token == (password if is_sent else "nun-pwd")
 
 
 def test_a_client_creates_no_file(file: Path) -> None:

@@ -2,6 +2,6 @@
 
 - ``options``    the keyword arguments of reads and writes
 - ``arguments``  refuses unknown options, and arguments of the wrong type
-- ``batches``    divides the writes of ``set_many`` among requests
+- ``batches``    divides the keys of ``set_many`` and ``get_many`` among requests
 - ``updates``    keeps the parts of a value that an ``update`` has not changed
 """

@@ -10,7 +10,7 @@ from __future__ import annotations
 import inspect
 import math
 from annotationlib import Format
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, wraps
 from types import NoneType
 from typing import (
@@ -91,6 +91,8 @@ def _name_of(hint: Any) -> str:
         return " or ".join(map(repr, get_args(hint)))
     if get_origin(hint) is Sequence:
         return f"a list of {_name_of(get_args(hint)[0])}"
+    if get_origin(hint) is Iterable:
+        return "a list or another iterable"
     return "None" if hint is NoneType else str(hint.__name__)
 
 

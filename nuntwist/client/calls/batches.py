@@ -1,4 +1,4 @@
-"""Encodes the writes of ``set_many``, and submits them in batches.
+"""Submits the writes of ``set_many`` and the reads of ``get_many`` in batches.
 
 A request costs much more than a small value, so consecutive writes are combined in transactions.
 :mod:`nuntwist.client.requests` explains how each key still gets its own outcome.
@@ -6,7 +6,7 @@ A request costs much more than a small value, so consecutive writes are combined
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -18,7 +18,7 @@ from nuntwist.client.values.dropped_fields import TypedReads
 from nuntwist.client.waiting import AbortCall
 
 BATCH_KEYS: Final = 1_000
-"""How many writes ``set_many`` queues before it waits for their responses."""
+"""How many keys ``set_many`` and ``get_many`` queue before they wait for the responses."""
 COMBINED_KEYS: Final = 200
 """The maximum number of writes in a combined request. The node serves no other client while it
 applies them."""
@@ -63,17 +63,27 @@ def _write_of(pair: Any, shared: dict[str, Any], reads: TypedReads) -> dict[str,
     )
     if not is_sequence or len(pair := tuple(pair)) != 2:
         raise WrongType("`values` takes a dict, or pairs of a key and a value")
-    key = plain_scalar(pair[0])
+    key = checked_key(pair[0])
     try:
-        if not isinstance(key, str):
-            raise WrongType(f"a key is a str, not {type(key).__name__}")
         reads.note_set(key, pair[1])
         return {"key": key, "value": encode(pair[1]), **shared}
     except Invalid as error:
-        raise _naming(key, error) from None
+        raise naming_key(key, error) from None
 
 
-def _naming(key: object, error: NuntwistError) -> NuntwistError:
+def checked_key(given: object) -> str:
+    """Return one of many keys as a plain string.
+
+    :raise WrongType: if it is not a string.
+    """
+    key = plain_scalar(given)
+    if not isinstance(key, str):
+        raise naming_key(key, WrongType(f"a key is a str, not {type(key).__name__}"))
+    return key
+
+
+def naming_key(key: object, error: NuntwistError) -> NuntwistError:
+    """Return a copy of an error that says which of many keys has caused it."""
     return type(error)(f"{key}: {error}", {**error.data, "key": key})
 
 
@@ -89,7 +99,7 @@ def submit_batch(backend: Backend, batch: Writes, reply: Reply) -> AbortCall:
         nonlocal unanswered
         unanswered -= len(writes)
         if isinstance(outcome, NuntwistError) and not errors:
-            errors.append(_naming(writes[0]["key"], outcome))
+            errors.append(naming_key(writes[0]["key"], outcome))
         if not unanswered:
             reply(errors[0] if errors else None)
 
@@ -115,9 +125,32 @@ def submit_batch(backend: Backend, batch: Writes, reply: Reply) -> AbortCall:
             requests.append(combined(group))
         else:
             requests.extend(separate(group))
+    return _submit_all(backend, requests)
+
+
+def submit_reads(backend: Backend, keys: Sequence[str], reply: Reply) -> AbortCall:
+    """Queue a ``get`` for each of some distinct keys; there must be at least one.
+
+    :param reply: gets the outcomes by key, when every read has one.
+    """
+    outcomes: dict[str, Body | Exception] = {}
+
+    def on_response(key: str, outcome: Body | Exception) -> None:
+        outcomes[key] = outcome
+        if len(outcomes) == len(keys):
+            reply(outcomes)
+
+    requests = [
+        PendingRequest("get", {"key": key}, RequestKind.READ, partial(on_response, key))
+        for key in keys
+    ]
+    return _submit_all(backend, requests)
+
+
+def _submit_all(backend: Backend, requests: list[PendingRequest]) -> AbortCall:
     give_ups = [backend.submit(request) for request in requests]
-    # On a timeout, withdraw the writes in reverse order; otherwise each withdrawal would let the
-    # next write be sent. Return the first write's error, which says whether anything was sent.
+    # On a timeout, withdraw the requests in reverse order; otherwise each withdrawal would let the
+    # next one be sent. Return the error of the first, which says whether anything was sent.
     return lambda: [give_up() for give_up in reversed(give_ups)][-1]
 
 

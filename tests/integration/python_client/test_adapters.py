@@ -57,6 +57,22 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @adapters
 @pytest_twisted.ensureDeferred
+async def test_many_keys_are_read_through_urls_with_commas(adapter: Any, url: str) -> None:
+    name = f"many-{adapter.__name__.replace('.', '-')}"
+    urls = f"{url}, {url}/"
+
+    async def scenario() -> None:
+        await done(adapter.Admin(urls, USER, PASSWORD).create_database(name, "t"))
+        db = await done(adapter.connect(urls, name, token="t"))
+        await done(db.set_many({"a": 1, "b": 2}))
+        assert await done(db.get_many(["a", "b", "c"])) == {"a": 1, "b": 2}
+        await done(db.close())
+
+    await run(adapter, scenario)
+
+
+@adapters
+@pytest_twisted.ensureDeferred
 async def test_a_live_query_that_overflows_raises_too_large(adapter: Any, url: str) -> None:
     name = adapter.__name__.replace(".", "-")
 

@@ -121,6 +121,7 @@ def test_the_code_of_a_user_passes_mypy_strict(tmp_path: Path) -> None:
         "def use(db: TemporaryDatabase) -> Status:\n"
         "    db.url + 1  # type: ignore[operator]\n"
         "    db.watch('a', type=int).next()['a'].upper()  # type: ignore[attr-defined]\n"
+        "    db.get_many(['a'], type=int)['a'].upper()  # type: ignore[attr-defined]\n"
         "    db.remove_matching('log/*', to='log/1')  # type: ignore[call-arg]\n"
         "    db.count('*', to=None)  # type: ignore[arg-type]\n"
         "    return db.status\n"

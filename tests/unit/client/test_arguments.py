@@ -23,7 +23,13 @@ __all__ = ["node"]
 
 URL = "http://127.0.0.1:1"
 Price = Enum("Price", {"LOW": Decimal(1)})
-REQUIRED: dict[str, Any] = {"members": {}, "values": {"k": 1}, "operations": [], "change": abs}
+REQUIRED: dict[str, Any] = {
+    "keys": ["k"],
+    "members": {},
+    "values": {"k": 1},
+    "operations": [],
+    "change": abs,
+}
 
 
 def calls(cls: type) -> list[str]:
@@ -70,6 +76,9 @@ def test_every_call_refuses_an_unknown_option_and_bytes(node: MemoryNode, name: 
         ("increment", ["k", 1.5], {}),
         ("merge", ["k", None], {}),
         ("merge", ["k", [("a", 1)]], {}),
+        ("get_many", ["ab"], {}),
+        ("get_many", [["a", b"k"]], {}),
+        ("get_many", [["a", ["b"]]], {}),
         ("set_many", [["ab"]], {}),
         ("set_many", [{b"k": 1}], {}),
         ("transaction", [{"key": "k", "value": 1}], {}),

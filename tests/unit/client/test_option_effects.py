@@ -45,6 +45,7 @@ ARGUMENTS: dict[str, tuple[object, ...]] = {
     "expires_at": ("items/a",),
     "file_url": ("items/a",),
     "get": ("items/a",),
+    "get_many": (["items/a"],),
     "get_versioned": ("items/a",),
     "increment": ("number",),
     "listen": ("items/*",),
