@@ -103,7 +103,6 @@ NOT_ADMIN: Final = Error(ErrorKind.FORBIDDEN, b"Not auth")
 DENIED: Final = Error(ErrorKind.FORBIDDEN, b"permission denied", "denied")
 SECURE_KEY: Final = Error(ErrorKind.FORBIDDEN, b"permission denied", "secure_key")
 INTERNAL: Final = Error(ErrorKind.INTERNAL, b"internal error: see the log of the node")
-NOT_MET: Final = Error(ErrorKind.CONFLICT, b"the key does not meet the condition of the write")
 KEY_IS_PATTERN: Final = Error(
     ErrorKind.INVALID,
     b"`key` is a pattern, and no key has that name: use query, or remove_matching (removeMatching"
@@ -170,6 +169,12 @@ def shorten(text: bytes, longest: int = SHOWN) -> bytes:
     if len(text) <= longest:
         return text
     return text[:longest].decode("utf-8", "ignore").encode() + b"..."
+
+
+def not_met(key: bytes | None) -> Error:
+    """Return the error for a failed condition; ``key`` is None if the caller may not learn it."""
+    subject = b"a key" if key is None else b'the key "%b"' % shorten(key, MAX_SHOWN_KEY)
+    return Error(ErrorKind.CONFLICT, subject + b" does not meet the condition of the write")
 
 
 def naming_key(error: Error, key: bytes) -> Error:

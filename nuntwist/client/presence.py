@@ -1,4 +1,8 @@
-"""Remembers the ephemeral keys of a session, and restores them after a reconnect."""
+"""Remembers the ephemeral keys of a session, and renews them after a reconnect.
+
+A renewal moves a key to the session's present node, and creates it again if it has expired. A
+*lock* is never created again: that is a key that was created with a condition, or by a function.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +25,16 @@ class _EphemeralKey:
 
     :ivar value: the value that this session last wrote; ``MISSING`` if it is not fully known.
     :ivar until: the time at which it expires; None if it has no TTL.
+    :ivar is_lock: whether it was created with a condition.
     """
 
     value: Raw
     until: float | None
+    is_lock: bool
 
 
 class EphemeralKeys:
-    """Tracks a session's ephemeral keys, so that they can be set again after a reconnect.
+    """Tracks a session's ephemeral keys, so that they can be renewed after a reconnect.
 
     :param seconds: the clock for the TTLs, which must include the time that the device has slept.
     """
@@ -48,25 +54,29 @@ class EphemeralKeys:
             return
         if "pattern" in params:
             if not result.more:
-                self._owned = {
-                    k: v for k, v in self._owned.items() if not matches(params["pattern"], k)
-                }
+                for key in [key for key in self._owned if matches(params["pattern"], key)]:
+                    self.forget(key)
             return
         values = iter(result.values or [result.value])
+        has_condition = request.has_condition
         for operation in request.operations:
+            if "key" not in operation:
+                continue
             shows_value = write_kind_of(operation["op"]).shows_value
             value = next(values) if shows_value else operation.get("value", MISSING)
-            self._record(operation, value)
+            self._record(operation, value, has_condition)
             if request.state is RequestState.RESENT and operation.get("ephemeral"):
                 # A retried write may have been applied on the previous connection. The node removes
-                # the key when that connection is lost, so set the key again.
+                # the key when that connection is lost, so renew the key.
                 self._unrenewed[operation["key"]] = None
 
-    def _record(self, operation: dict[str, Any], value: Raw) -> None:
+    def _record(self, operation: dict[str, Any], value: Raw, has_condition: bool) -> None:
         key = operation["key"]
         kind = write_kind_of(operation["op"])
+        known = None if operation.get("if_exists") is False else self._owned.get(key)
+        is_lock = has_condition if known is None else known.is_lock
         if not operation.get("keep_ttl", not kind.replaces):
-            self._owned.pop(key, None)
+            self.forget(key)
         before = self._owned.get(key)
         if kind.argument is None or not (before or operation.get("ephemeral")):
             return
@@ -83,17 +93,26 @@ class EphemeralKeys:
         keeps_expiry = is_running and kind.accumulates and operation.get("keep_ttl")
         if operation.get("ttl_ms") and not keeps_expiry:
             until = self._seconds() + operation["ttl_ms"] / 1000
-        own = self._owned[key] = _EphemeralKey(value, until)
-        if not (value or kind.shows_value):
+        own = self._owned[key] = _EphemeralKey(value, until, is_lock)
+        if not (value or is_lock or kind.shows_value):
             self._requests.add(
                 PendingRequest("get", {"key": key}, RequestKind.READ, partial(_learn, own))
             )
 
+    def forget(self, key: str) -> None:
+        """Give up a key that a write has removed or replaced."""
+        self._owned.pop(key, None)
+        self._unrenewed.pop(key, None)
+
+    def needs_renewal(self, key: str) -> None:
+        """Mark a key that the node has named for renewal. It may be that of a function."""
+        self._unrenewed[key] = None
+
     def reconnected(self) -> None:
-        """Mark all ephemeral keys to be set again, because the node may have removed them when the
-        old connection was lost, or during an outage."""
-        self._unrenewed = dict.fromkeys(self._owned)
-        self._refused = {}
+        """Mark all ephemeral keys for renewal, because the node may have removed them when the old
+        connection was lost, or during an outage."""
+        self._unrenewed |= dict.fromkeys(self._owned)
+        self.retry_refused()
 
     def retry_refused(self) -> None:
         """Make the next :meth:`renew` retry the keys whose renewal failed with a temporary
@@ -102,11 +121,11 @@ class EphemeralKeys:
         self._refused = {}
 
     def renew(self) -> None:
-        """Set the keys marked for renewal again, except those with a pending write.
+        """Renew the marked keys, except those that a pending write may create or remove itself.
 
-        A pending merge needs the key, so it normally does not delay the renewal. It does if its
-        patch was part of an earlier renewal, or if its request has a condition, which the new
-        version would break.
+        A lock never waits, because its renewal creates nothing. A pending merge needs the key, so
+        it normally does not delay the renewal either. It does if its patch was part of an earlier
+        renewal, or if its request has a condition, which may fail.
         """
         if not self._unrenewed:
             return
@@ -115,7 +134,8 @@ class EphemeralKeys:
         for request in writes:
             is_doubtful = request.has_condition or request.is_in_renewal
             for operation in request.operations:
-                if is_doubtful or not write_kind_of(operation["op"]).is_patch:
+                is_patch = write_kind_of(operation["op"]).is_patch
+                if operation["op"] != "check" and (is_doubtful or not is_patch):
                     written.add(operation.get("key"))
         # A first attempt in flight runs before the renewal, and fails if the key is missing.
         retried = [
@@ -123,16 +143,23 @@ class EphemeralKeys:
             for request in writes
             if request.may_be_done and request.state in (RequestState.QUEUED, RequestState.RESENT)
         ]
-        for key in [unrenewed for unrenewed in self._unrenewed if unrenewed not in written]:
-            self._renew_key(key, retried)
+        for key in list(self._unrenewed):
+            own = self._owned.get(key)
+            if own is None or own.is_lock:
+                self._renew_lock(key, own)
+            elif key not in written:
+                self._renew_key(key, own, retried)
 
-    def _renew_key(self, key: str, retried: list[PendingRequest]) -> None:
-        """Set one key again. ``retried`` has the writes that may have run on an earlier
-        connection."""
+    def _renew_lock(self, key: str, own: _EphemeralKey | None) -> None:
+        """Renew a key only if it still exists."""
         del self._unrenewed[key]
-        own = self._owned.get(key)
-        if own is None:
-            return
+        params = {"key": key, "ephemeral": True, "renew": True, "if_exists": True}
+        self._requests.ask("set", params, partial(self._renewed, key, own, False))
+
+    def _renew_key(self, key: str, own: _EphemeralKey, retried: list[PendingRequest]) -> None:
+        """Renew a key, or create it again. ``retried`` has the writes that may have run on an
+        earlier connection."""
+        del self._unrenewed[key]
         params: dict[str, Any] = {"key": key, "ephemeral": True, "renew": True}
         if own.value:
             params["value"] = own.value
@@ -141,7 +168,9 @@ class EphemeralKeys:
         has_patch = False
         # A merge that has run on the previous connection does not run again.
         for request in retried:
-            for merge in (sent for sent in request.operations if sent.get("key") == key):
+            for merge in request.operations:
+                if merge.get("key") != key or not write_kind_of(merge["op"]).is_patch:
+                    continue
                 if own.value:
                     params["value"] = _merged(params["value"], merge["value"])
                 if merge.get("ttl_ms"):
@@ -151,7 +180,7 @@ class EphemeralKeys:
         self._requests.ask("set", params, partial(self._renewed, key, own, has_patch))
 
     def _renewed(
-        self, key: str, own: _EphemeralKey, has_patch: bool, outcome: Body | NuntwistError
+        self, key: str, own: _EphemeralKey | None, has_patch: bool, outcome: Body | NuntwistError
     ) -> None:
         if not isinstance(outcome, NuntwistError):
             return
@@ -160,10 +189,12 @@ class EphemeralKeys:
         elif has_patch:
             # The node may object only to a patch, so try again when the merges have their outcomes.
             self._unrenewed[key] = None
-        elif not isinstance(outcome, Forbidden) and self._owned.get(key) is own:
-            # The key has expired, or another session has overwritten it. A forbidden key is kept,
+        elif own is not None and self._owned.get(key) is own:
+            # The key has expired, or a write has removed or replaced it. A forbidden key is kept,
             # because the next login may bring the right back.
-            del self._owned[key]
+            may_return = isinstance(outcome, Forbidden) and not own.is_lock
+            if not may_return:
+                self.forget(key)
 
 
 def _merged(value: Raw, patch: Raw) -> Raw:

@@ -405,7 +405,8 @@ class StoredDatabase:
         elif key.startswith(CONFLICT_PREFIX):
             self._index_conflict(key, value)
         elif key.startswith(LIFETIME_PREFIX):
-            self.lifetimes.update(key[len(LIFETIME_PREFIX) :], value)
+            subject = key[len(LIFETIME_PREFIX) :]
+            self.lifetimes.update(subject, value, self.find(subject))
         elif key.startswith(EXPIRED_PREFIX) and b"/" not in key:
             # The keys of a visitor's saved responses could have this prefix too, depending on the
             # user id. Those keys always contain a slash, which tells them apart.

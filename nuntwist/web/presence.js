@@ -1,4 +1,8 @@
 // The ephemeral keys of a session, which last only as long as it is connected.
+//
+// After a reconnect, a renewal moves a key to the session's present node, and creates it again if
+// it has expired. A *lock* is never created again: that is a key that was created with a condition,
+// or by a function.
 
 import { isTemporary } from "./errors.js";
 import { hasCondition, operationsOf } from "./requests.js";
@@ -9,6 +13,13 @@ import { writeKindOf } from "./write_kinds.js";
 /** @import { Call, PendingRequest, Requests } from "./requests.js" */
 /** @import { AnyResult, WriteParams } from "./wire.js" */
 
+/** An ephemeral key that the client has written.
+ * @typedef {object} OwnKey
+ * @property {any} value It is undefined if it is unknown.
+ * @property {number} until The expiry time on the clock `elapsed`, or 0 if the key has no TTL.
+ * @property {boolean} isLock Whether it was created with a condition.
+ */
+
 /** A renewal of an ephemeral key that failed is repeated after this time. */
 const RENEW_MS = 1000;
 
@@ -16,17 +27,14 @@ const RENEW_MS = 1000;
  * @param {WriteParams} operation */
 const endsLifetime = (operation) => !(operation.keep_ttl ?? !writeKindOf(operation)?.replaces);
 
-/** Tracks the ephemeral keys of the session, and restores them after a reconnect. */
+/** Tracks the ephemeral keys of the session, and renews them after a reconnect. */
 export class EphemeralKeys {
-  /** The session's ephemeral keys. `value` is undefined if it is unknown. `until` is the expiry
-   * time on the clock `elapsed`, or 0 if the key does not expire.
-   * @type {Map<string, {value: any, until: number}>} */
+  /** @type {Map<string, OwnKey>} */
   owned = new Map();
 
   #connection;
   #requests;
-  /** The ephemeral keys that must still be written again on the current socket, so that the node
-   * keeps them.
+  /** The ephemeral keys that must still be renewed on the current socket.
    * @type {Set<string>} */
   #unrenewed = new Set();
   /** The keys that will be ephemeral once all pending writes have run; undefined if the set must be
@@ -42,7 +50,19 @@ export class EphemeralKeys {
 
   /** Mark all ephemeral keys for renewal, because a reconnect or an outage may remove them. */
   reconnected() {
-    this.#unrenewed = new Set(this.owned.keys());
+    for (const key of this.owned.keys()) this.#unrenewed.add(key);
+  }
+
+  /** Renew a key as soon as possible. It may be that of a function. @param {string} key */
+  needsRenewal(key) {
+    this.#unrenewed.add(key);
+    this.#requests.send();
+  }
+
+  /** Give up a key that a write has removed or replaced. @param {string} key */
+  forget(key) {
+    this.#unrenewed.delete(key);
+    if (this.owned.delete(key)) this.dropClaims();
   }
 
   /** Update the predicted set of ephemeral keys for a new write, and return whether the write
@@ -87,12 +107,17 @@ export class EphemeralKeys {
     if (request.method === "remove" && pattern) {
       const own = [...this.owned.keys()].filter((key) => matches(pattern, key));
       this.dropClaims();
-      return own.forEach((key) => result.more || this.owned.delete(key));
+      return own.forEach((key) => result.more || this.forget(key));
     }
     const values = [...(result.values ?? [result.value])];
-    for (const operation of operationsOf(request)) {
-      const { key, ephemeral, keep_ttl, ttl_ms } = operation;
+    const operations = operationsOf(request);
+    const isConditional = operations.some(hasCondition);
+    for (const operation of operations) {
+      const { key, ephemeral, keep_ttl, ttl_ms, if_exists } = operation;
       const kind = writeKindOf(operation);
+      const known = if_exists === false ? undefined : this.owned.get(key);
+      const isLock = known?.isLock ?? isConditional;
+      if (endsLifetime(operation)) this.#unrenewed.delete(key);
       const hasEnded = endsLifetime(operation) && this.owned.delete(key);
       // `claim` is not called for `update`, so it has not predicted this.
       if (hasEnded && request.isUpdate) this.dropClaims();
@@ -108,7 +133,7 @@ export class EphemeralKeys {
       let until = own?.until ?? 0;
       const keepsExpiry = kind.accumulates && keep_ttl && until > this.#connection.clock.elapsed();
       if (ttl_ms && !keepsExpiry) until = this.#connection.clock.elapsed() + ttl_ms;
-      this.owned.set(key, { value, until });
+      this.owned.set(key, { value, until, isLock });
       // Recompute the predicted set of ephemeral keys if it lacks this key. That can happen because
       // `claim` runs before `add` has generated its key, and is not called for `update`.
       if (!this.#claimed?.has(key)) this.dropClaims();
@@ -116,14 +141,15 @@ export class EphemeralKeys {
       // socket closes, so renew the key on this one.
       if (ephemeral && request.state === "resent") this.#unrenewed.add(key);
       // A patch has made the key ephemeral. Fetch its whole value, which a renewal needs.
-      if (kind.isPatch && !own)
+      if (kind.isPatch && !own && !isLock)
         this.#requests.call({ method: "get", params: { key } }).catch(() => {});
     }
   }
 
-  /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending
-   * merge needs the key, so it normally does not delay the renewal. It does if its patch was part
-   * of an earlier renewal, or if its request has a condition, which the new version would break. */
+  /** Renew the marked keys, except those that a pending write may create or remove itself. A lock
+   * never waits, because its renewal creates nothing. A pending merge needs the key, so it normally
+   * does not delay the renewal either. It does if its patch was part of an earlier renewal, or if
+   * its request has a condition, which may fail. */
   renew() {
     if (!this.#unrenewed.size) return;
     const requests = [...this.#requests.waiting.values()];
@@ -132,6 +158,7 @@ export class EphemeralKeys {
       const operations = operationsOf(request);
       const isDoubtful = operations.some(hasCondition) || request.isInRenewal;
       for (const operation of operations) {
+        if (operation.op === "check") continue;
         if (isDoubtful || !writeKindOf(operation)?.isPatch) written.add(operation.key);
       }
     }
@@ -139,44 +166,48 @@ export class EphemeralKeys {
     const retried = requests.filter(
       ({ sent, state }) => state === "resent" || (sent && state === "queued"),
     );
-    for (const key of this.#unrenewed) if (!written.has(key)) this.#renewKey(key, retried);
+    for (const key of this.#unrenewed) {
+      const own = this.owned.get(key);
+      if (!own || own.isLock) this.#sendRenewal({ key, if_exists: true }, own);
+      else if (!written.has(key)) this.#renewKey(key, own, retried);
+    }
   }
 
-  /** @param {string} key
+  /** Renew a key, or create it again.
+   * @param {string} key @param {OwnKey} own
    * @param {PendingRequest[]} retried the requests that may have run on an earlier socket */
-  #renewKey(key, retried) {
-    this.#unrenewed.delete(key);
-    const own = this.owned.get(key);
-    if (!own) return;
+  #renewKey(key, own, retried) {
     let { value } = own;
     let ttl_ms = own.until ? own.until - this.#connection.clock.elapsed() : undefined;
     let hasPatch = false;
     // A merge that has run on the previous socket does not run again.
     for (const request of retried) {
-      for (const merge of operationsOf(request).filter((operation) => operation.key === key)) {
+      for (const merge of operationsOf(request)) {
+        if (merge.key !== key || !writeKindOf(merge)?.isPatch) continue;
         if (value !== undefined) value = merged(value, merge.value);
         ttl_ms = merge.ttl_ms ?? ttl_ms;
         request.isInRenewal = true;
         hasPatch = true;
       }
     }
-    const repeat = () => {
-      this.#unrenewed.add(key);
-      this.#requests.send();
-    };
-    /** @type {WriteParams} */
-    const params = { key, value, ttl_ms, ephemeral: true, renew: true };
-    this.#connection.ask("set", params).catch((error) => {
+    this.#sendRenewal({ key, value, ttl_ms }, own, hasPatch);
+  }
+
+  /** @param {WriteParams} params @param {OwnKey} [own]
+   * @param {boolean} [hasPatch] whether the value includes a merge that is still pending */
+  #sendRenewal(params, own, hasPatch) {
+    const { key } = params;
+    this.#unrenewed.delete(key);
+    this.#connection.ask("set", { ...params, ephemeral: true, renew: true }).catch((error) => {
       if (isTemporary(error)) {
-        setTimeout(repeat, RENEW_MS);
+        setTimeout(() => this.needsRenewal(key), RENEW_MS);
       } else if (hasPatch) {
         // The node may object only to a patch, so try again when the merges have their outcomes.
-        repeat();
-      } else if (error.kind !== "forbidden" && this.owned.get(key) === own) {
-        // The key has expired, or another session has overwritten it. A forbidden key is kept,
+        this.needsRenewal(key);
+      } else if (own && this.owned.get(key) === own) {
+        // The key has expired, or a write has removed or replaced it. A forbidden key is kept,
         // because the next login may bring the right back.
-        this.owned.delete(key);
-        this.dropClaims();
+        if (own.isLock || error.kind !== "forbidden") this.forget(key);
       }
     });
   }

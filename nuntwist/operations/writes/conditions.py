@@ -8,8 +8,9 @@ from nuntwist.access.policy import Action
 from nuntwist.base.log_entry import IN_RESOLUTION, LogEntry
 from nuntwist.database import json_values
 from nuntwist.database.database import StoredDatabase
+from nuntwist.database.lifetimes import client_of
 from nuntwist.database.versions import ANY_VERSION, next_version, refuse_jump, version_of
-from nuntwist.errors import NOT_MET, CommandError, ErrorKind
+from nuntwist.errors import CommandError, ErrorKind, not_met
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.plan import Author
 from nuntwist.protocol.calls.requests import Write
@@ -30,7 +31,7 @@ def check_condition(
         return write.version if is_named else current + 1
     if not _is_met(author, database, write, old):
         shown = old if author.policy.allows(Action.READ, write.key) else None
-        raise CommandError(structs.replace(NOT_MET, current=shown))
+        raise CommandError(structs.replace(not_met(write.key), current=shown))
     if write.kind == "check":
         return current
     if conventions.counts_versions and write.kind != "remove":
@@ -48,8 +49,19 @@ def owns(author: Author, database: StoredDatabase, entry: LogEntry | None) -> bo
     return lifetime is not None and author.name != b"" and lifetime.owner.startswith(author.name)
 
 
+def is_own_key(author: Author, database: StoredDatabase, key: bytes) -> bool:
+    """Whether a key is an ephemeral key of the author's session and of the author's user. Unlike
+    :func:`owns`, this cannot be achieved by guessing the name of a session."""
+    lifetime = database.lifetimes.of(database.find(key))
+    if lifetime is None or not lifetime.owner:
+        return False
+    return client_of(lifetime.owner) == client_of(author.owner)
+
+
 def _is_met(author: Author, database: StoredDatabase, write: Write, old: LogEntry | None) -> bool:
     if old is None:
+        if write.renew and database.lifetimes.was_disowned(author.name, write.key):
+            return False
         return not write.if_exists and write.if_version is None
     if write.if_exists is False or (write.renew and not owns(author, database, old)):
         return False

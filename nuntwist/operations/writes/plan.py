@@ -100,6 +100,8 @@ class WritePlan(Struct, gc=False):
     :ivar key_rules: the rule that matches each key; empty if the database has no rules.
     :ivar allowed: for each key, False if its write is refused but the error is reported last, so as
         not to reveal whether an unreadable key exists.
+    :ivar renewals: the ephemeral keys that only move to another node, with their entries and their
+        new lifetimes. They keep their versions, and their watchers see nothing.
     :ivar sizes: for each key, the value bytes to charge to a visitor's ``upload`` limit.
     :ivar files: the id and the new record of each object that the writes attach, rename or move.
     :ivar is_counted: whether the writes have been charged to the visitor's rate limits.
@@ -113,6 +115,7 @@ class WritePlan(Struct, gc=False):
     key_rules: dict[bytes, KeyRule | None] = {}
     allowed: dict[bytes, bool] = {}
     changes: dict[bytes, PlannedChange] = {}
+    renewals: dict[bytes, tuple[LogEntry, int, bytes]] = {}
     sizes: dict[bytes, int] = {}
     files: list[tuple[str, FileRecord]] = []
     read: int = 0

@@ -244,7 +244,7 @@ def unmet_requirement(
         key = write.key
         kind = KINDS[write.kind]
         rule = plan.key_rules[write.key]
-        if rule is None or not rule.requirements or kind.right is _READ:
+        if rule is None or not rule.requirements or kind.right is _READ or key in plan.renewals:
             continue
         if checker is None:
             planned = {its: change.value for its, change in plan.changes.items()}

@@ -73,7 +73,7 @@ def given_text(write: Write) -> bytes:
 
 
 def _set(held: bytes | None, write: Write) -> bytes:
-    return held if write.renew and held is not None else given_text(write)
+    return given_text(write)
 
 
 def _merge(held: bytes | None, write: Write) -> bytes:

@@ -75,7 +75,7 @@ from nuntwist.operations.writes.attachments import (
     merge_upload,
     resolve_upload,
 )
-from nuntwist.operations.writes.conditions import check_condition, owns
+from nuntwist.operations.writes.conditions import check_condition, is_own_key, owns
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.growth import GrowthLimit, cost_of, memory_after, memory_before
 from nuntwist.operations.writes.plan import NODE, Author, PlannedChange, ValidatorTime, WritePlan
@@ -247,6 +247,8 @@ class Writer:
         try:
             for change in plan.changes.values():
                 self._apply(database, change)
+            for entry, expires, owner in plan.renewals.values():
+                self.state.set_lifetime(database, entry, expires, owner)
             for file_id, record in plan.files:
                 self.state.change(database, SET, record_key(file_id), record.encode())
             if plan.rules is not None and plan.rules.counting:
@@ -280,6 +282,9 @@ class Writer:
             # not exist, so that no other error reveals its existence to a user who may not read it.
             old = None
             version = 0
+        if write.renew and old is not None and (renewed := database.lifetimes.of(old)):
+            plan.renewals[key] = old, renewed.expires, author.owner
+            return None
         held = None if old is None else old[VALUE]
         if kind.compute is None and (old is None or not kind.replaces):
             return None
@@ -349,6 +354,9 @@ class Writer:
         if write.source == "node" or type(write) is JobWrite:
             return True
         key = write.key
+        if write.renew and is_own_key(author, database, key):
+            # This changes no data, and the key may be one that only a function can write.
+            return True
         kind = KINDS[write.kind]
         conventions = CONVENTIONS[write.source]
         if len(key) > self.limits.key and isinstance(author.policy, VisitorPolicy):

@@ -33,8 +33,9 @@ class Write(Struct, array_like=True, tag=True, gc=False):
     :ivar ephemeral: whether the key is removed when the session ends.
     :ivar keep_ttl: whether ``set`` keeps the key's current TTL and ephemeral owner. In an
         ``increment``, it restricts ``ttl_ms`` to a key that has no TTL.
-    :ivar renew: whether ``set`` only reclaims an ephemeral key after a reconnect: a missing key is
-        created, the session's own key keeps its value, and any other key is refused.
+    :ivar renew: whether ``set`` only reclaims an ephemeral key after a reconnect: the session's
+        own key only moves to the session's present node, a missing key is created unless it was
+        disowned, and any other key is refused.
     :ivar version: for the source ``classic``, the version argument of the command. For the sources
         ``arbiter`` and ``node``, the version to store.
     :ivar lifetime: for a write that an admin replays after a failover has lost it, the original

@@ -54,6 +54,14 @@ export type ConnectionEvents = {
      */
     onGranted: () => void;
     /**
+     * A write has removed or replaced an ephemeral key.
+     */
+    onDisowned: (key: string) => void;
+    /**
+     * An ephemeral key still belongs to another node.
+     */
+    onRenew: (key: string) => void;
+    /**
      * A response that is not for `ask`.
      */
     onResponse: (response: WireResponse) => void;

@@ -1,20 +1,33 @@
 import type { ClientConnection } from "./connection.js";
 import type { Call, PendingRequest, Requests } from "./requests.js";
 import type { AnyResult } from "./wire.js";
-/** Tracks the ephemeral keys of the session, and restores them after a reconnect. */
+export type OwnKey = {
+    /**
+     * It is undefined if it is unknown.
+     */
+    value: any;
+    /**
+     * The expiry time on the clock `elapsed`, or 0 if the key has no TTL.
+     */
+    until: number;
+    /**
+     * Whether it was created with a condition.
+     */
+    isLock: boolean;
+};
+/** Tracks the ephemeral keys of the session, and renews them after a reconnect. */
 export declare class EphemeralKeys {
     #private;
-    /** The session's ephemeral keys. `value` is undefined if it is unknown. `until` is the expiry
-     * time on the clock `elapsed`, or 0 if the key does not expire.
-     * @type {Map<string, {value: any, until: number}>} */
-    owned: Map<string, {
-        value: any;
-        until: number;
-    }>;
+    /** @type {Map<string, OwnKey>} */
+    owned: Map<string, OwnKey>;
     /** @param {ClientConnection} connection @param {Requests} requests */
     constructor(connection: ClientConnection, requests: Requests);
     /** Mark all ephemeral keys for renewal, because a reconnect or an outage may remove them. */
     reconnected(): void;
+    /** Renew a key as soon as possible. It may be that of a function. @param {string} key */
+    needsRenewal(key: string): void;
+    /** Give up a key that a write has removed or replaced. @param {string} key */
+    forget(key: string): void;
     /** Update the predicted set of ephemeral keys for a new write, and return whether the write
      * changes such a key. The caller does not save such a write for later page loads, because the key
      * is removed when this page closes.
@@ -27,8 +40,9 @@ export declare class EphemeralKeys {
     /** Record what a request has done to the ephemeral keys.
      * @param {PendingRequest} request @param {AnyResult} result */
     record(request: PendingRequest, result: AnyResult): void;
-    /** Restore the ephemeral keys after a reconnect, except those with a pending write. A pending
-     * merge needs the key, so it normally does not delay the renewal. It does if its patch was part
-     * of an earlier renewal, or if its request has a condition, which the new version would break. */
+    /** Renew the marked keys, except those that a pending write may create or remove itself. A lock
+     * never waits, because its renewal creates nothing. A pending merge needs the key, so it normally
+     * does not delay the renewal either. It does if its patch was part of an earlier renewal, or if
+     * its request has a condition, which may fail. */
     renew(): void;
 }

@@ -190,8 +190,8 @@ export interface Ended {
     reason: string;
 }
 export interface NodeEvent {
-    event: "granted" | "paused" | "resumed" | "token-expiring" | "receiving";
-    /** A number of seconds, for `paused` and `token-expiring`. */
+    event: "granted" | "paused" | "resumed" | "token-expiring" | "receiving" | "disowned" | "renew";
+    /** A number of seconds, for `paused` and `token-expiring`; a key, for `disowned` and `renew`. */
     text?: string;
 }
 /** The queue of requests has numeric ids, and `ask` has strings. */
