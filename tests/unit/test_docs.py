@@ -373,8 +373,8 @@ def test_python_in_the_documents_runs(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.chdir(tmp_path)
     # classic.md creates this file with a shell command before its Python example.
     Path("board.secret").write_text("0c6b1f0f6f5b4a0fbd3d0a9b7e3c1d52\n")
-    # These need real nodes, so tests in tests/integration run them.
-    names = "python", "sites", "nextjs-server", "feature-flags", "web-frameworks"
+    # These need nodes, so tests of their own run them.
+    names = "python", "redis", "sites", "nextjs-server", "feature-flags", "web-frameworks"
     guides = [ROOT / f"docs/guide/{name}.md" for name in names]
     elsewhere = ROOT / "README.md", *guides
     tac_names = "guide/twistd", "guide/plugins", "reference/embedding"
