@@ -2,11 +2,16 @@
 
 The attempts overlap, as in Happy Eyeballs (RFC 8305), so a name works even if its IPv6 or its IPv4
 packets are dropped. asyncio has an option for this, but uvloop lacks it.
+
+The addresses are shuffled. They may belong to the members of a replica set, and a frozen member
+still accepts connections, so a fixed order would lead every attempt to that member. The
+family that the system prefers stays first.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 import socket
 from typing import Final
 
@@ -29,7 +34,9 @@ async def open_socket(host: str, port: int) -> socket.socket:
         # An IP address need not wait for a free thread.
         addresses = socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST, **tcp)
     except socket.gaierror:
-        addresses = await asyncio.get_running_loop().getaddrinfo(host, port, **tcp)
+        found = await asyncio.get_running_loop().getaddrinfo(host, port, **tcp)
+        addresses = random.SystemRandom().sample(found, len(found))
+        addresses.sort(key=lambda address: address[0] != found[0][0])
     return await start_connection(
         addresses, happy_eyeballs_delay=ATTEMPT_DELAY, socket_factory=_new_socket
     )

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import pytest_twisted
+from aiohappyeyeballs import AddrInfoType
 from twisted.internet import reactor
 
 from nuntwist.base import sockets
@@ -54,7 +55,13 @@ def resolve_to(monkeypatch: pytest.MonkeyPatch, *addresses: Address) -> None:
         (families.get(address, socket.AF_INET), socket.SOCK_STREAM, 0, "", address)
         for address in addresses
     ]
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: list(found))
+
+    def resolve(*_: object, flags: int = 0, **__: object) -> object:
+        if flags & socket.AI_NUMERICHOST:
+            raise socket.gaierror
+        return list(found)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
 
 
 @pytest.mark.parametrize("open_socket", OPENERS)
@@ -66,6 +73,25 @@ def test_a_client_gets_past_addresses_that_are_silent_or_refuse(
         resolve_to(monkeypatch, silent, refusing, UNREACHABLE, listener.getsockname())
         with open_socket() as connected:
             assert connected.getpeername() == listener.getsockname()
+
+
+def test_asyncio_shuffles_the_addresses_of_a_name_within_the_preferred_family(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    first, second = ("127.0.0.1", 1), ("127.0.0.1", 2)
+    resolve_to(monkeypatch, first, second, UNREACHABLE)
+    orders = set()
+
+    async def note_order(addresses: list[AddrInfoType], **_: object) -> None:
+        orders.add(tuple(address for *_, address in addresses))
+
+    async def connect_often() -> None:
+        for _ in range(40):
+            await client_sockets.open_socket("name", 1)
+
+    monkeypatch.setattr(client_sockets, "start_connection", note_order)
+    asyncio.run(connect_often())
+    assert orders == {(first, second, UNREACHABLE), (second, first, UNREACHABLE)}
 
 
 def test_an_unreachable_address_does_not_hide_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:

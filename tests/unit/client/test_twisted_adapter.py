@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.base import ReactorBase
 from twisted.internet.defer import CancelledError
 from twisted.internet.endpoints import TCP4ClientEndpoint
@@ -20,7 +22,7 @@ def test_a_health_check_closes_its_connection_after_the_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # This reactor cannot resolve host names.
-    monkeypatch.setattr(for_twisted, "NameEndpoint", TCP4ClientEndpoint)
+    monkeypatch.setattr(for_twisted, "ShuffledEndpoint", TCP4ClientEndpoint)
     reactor = MemoryReactorClock()
     urls = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
     connecting = for_twisted.connect(urls, "board", token="tok", reactor=reactor)
@@ -44,3 +46,25 @@ def test_only_a_simulated_reactor_provides_the_steady_clock(
     real = Mock(spec=ReactorBase, seconds=lambda: 1_800_000_000.0)
     assert for_twisted.new_connection(settings, real).seconds() == 7.0
     assert for_twisted.new_connection(settings, MemoryReactorClock()).seconds() == 0.0
+
+
+class Members:
+    """A resolver for which each name has two IPv6 addresses, and then an IPv4 address."""
+
+    def resolveHostName(self, receiver: Any, name: str, portNumber: int) -> None:
+        receiver.resolutionBegan(None)
+        receiver.addressResolved(IPv6Address("TCP", "fd00::1", portNumber))
+        receiver.addressResolved(IPv6Address("TCP", "fd00::2", portNumber))
+        receiver.addressResolved(IPv4Address("TCP", "10.0.0.1", portNumber))
+        receiver.resolutionComplete()
+
+
+def test_the_addresses_of_a_name_are_shuffled_within_the_preferred_family() -> None:
+    orders = set()
+    for _ in range(40):
+        reactor: Any = MemoryReactorClock()
+        reactor.nameResolver = Members()
+        for_twisted.new_connection(ConnectionSettings("http://db:1", "board"), reactor).start()
+        reactor.pump([0.4, 0.4])
+        orders.add(tuple(host for host, *_ in reactor.tcpClients))
+    assert orders == {("fd00::1", "fd00::2", "10.0.0.1"), ("fd00::2", "fd00::1", "10.0.0.1")}
