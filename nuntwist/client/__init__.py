@@ -13,6 +13,7 @@ The *core* does no I/O, and runs in one thread. The JavaScript client has the sa
 - ``presence`` restores the ephemeral keys after a reconnect.
 - ``state`` keeps the watches and their resume tokens, collects the changes for each watch, and
   retries a forbidden one. ``subscription_groups`` finds the watches that a change concerns.
+- ``bookkeeping`` logs an exception of ``presence`` or ``state``, so that no response is lost.
 - ``values`` declares the messages of the node (``Envelope`` and ``Body``).
 
 ``database``, ``watches`` and ``admin`` define each public call once, as a coroutine that waits for

@@ -9,6 +9,7 @@ from typing import Any, Final
 from msgspec import MsgspecError, Raw
 
 from nuntwist.client import mistakes
+from nuntwist.client.bookkeeping import guarded
 from nuntwist.client.values import decode, decode_exactly
 from nuntwist.client.values.conversion import FieldPath, unknown_fields
 
@@ -56,6 +57,7 @@ class TypedReads:
                     self._read[key] = type(value), paths
         return value
 
+    @guarded
     def note_set(self, key: str, value: object) -> None:
         """Record that a key is being set to a value."""
         kind, paths = self._read.pop(key, (None, None))
@@ -66,6 +68,7 @@ class TypedReads:
         """Return the keys that may have lost fields, and are waiting for :meth:`verify`."""
         return list(self._written)
 
+    @guarded
     def verify(self, key: str, stored: bytes) -> None:
         """Report the fields that a key has lost.
 
