@@ -43,6 +43,10 @@ PING_SECONDS: Final = 25.0
 """The time between two pings to a WebSocket. Proxies close connections that are idle for 60 s."""
 PONG_SECONDS: Final = 10.0
 """The time in which a client of the JSON dialect has to respond to a ping."""
+EXTRA_WAIT_BYTES: Final = 64 << 10
+MAX_EXTRA_WAITS: Final = 3
+"""A ping may be queued behind other output, even in a proxy. So ``PONG_SECONDS`` is granted again
+for each ``EXTRA_WAIT_BYTES`` that may precede the ping, at most this many times."""
 PAUSED_DOWNLOAD_SECONDS: Final = 600.0
 """How long a client may read nothing of a file. A proxy's buffers can hide minutes of reading."""
 LINGER_SECONDS: Final = 1.0

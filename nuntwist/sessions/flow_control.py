@@ -74,6 +74,7 @@ class FlowControl:
     """
 
     __slots__ = (
+        "_defers_pings",
         "_dropped_at",
         "_has_responded",
         "_period",
@@ -99,6 +100,7 @@ class FlowControl:
         self._stride = PING_BYTES
         self._written = stagger % PING_BYTES
         self._has_responded = False
+        self._defers_pings = False
         self._pinged_at = seconds()
         # The unanswered pings by their byte counts, oldest first. Each has the time when it was
         # sent, and the bytes that were unconfirmed then.
@@ -115,6 +117,11 @@ class FlowControl:
         self.confirmed = 0
         self.is_congested = False
         self.has_reserve = True
+
+    @property
+    def unconfirmed(self) -> int:
+        """The counted bytes that no pong has confirmed, including those after the last ping."""
+        return self._written - self.confirmed
 
     def last_ping(self) -> bytes:
         """Return the frame of the newest ping if it is unanswered; otherwise empty bytes. For a new
@@ -136,9 +143,13 @@ class FlowControl:
             self.interval = max(0, min(self._stride - new_bytes, PING_BYTES))
         return frame
 
+    def defer_pings(self, defers: bool) -> None:
+        """Stop or resume the pings. Meanwhile, the connection does not become congested."""
+        self._defers_pings = defers
+
     def _is_ping_due(self, now: float) -> bool:
         new_bytes = self._written - self.sent
-        if not new_bytes or len(self._pings) >= MAX_PINGS:
+        if not new_bytes or self._defers_pings or len(self._pings) >= MAX_PINGS:
             return False
         waited = now - self._pinged_at
         if self._pings and waited >= self._period:

@@ -523,6 +523,15 @@ class Output:
         self.congested = flow.is_congested
         return frame
 
+    def bytes_before_heartbeat(self) -> int:
+        """Return how many bytes may be queued ahead of the ping of a heartbeat. Without flow
+        control, those are all bytes since the last call."""
+        if (flow := self.flow) is not None:
+            return flow.unconfirmed + flow.interval - self.until_ping
+        written = _NO_PING - self.until_ping
+        self.until_ping = _NO_PING
+        return written
+
     def pong(self, payload: bytes) -> bool:
         """Handle a pong; see :meth:`FlowControl.pong`."""
         flow = self.flow

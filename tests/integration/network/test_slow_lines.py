@@ -167,7 +167,7 @@ def test_pages_that_share_a_line_stay_current(scene: Scene, server: str) -> None
 @pytest.mark.campaign
 def test_a_watch_stays_current_during_a_long_upload(scene: Scene) -> None:
     scene.serve()
-    # Unlike a browser, Node.js stops reading while its pong waits behind the upload.
+    # Unlike a browser, Node.js gets no pings during the upload.
     scene.open_page(scene.route("direct"), "key", "chromium")
     scene.network.limit_uplink(PHONE, "400kbit")
     scene.change(2, size=1500)

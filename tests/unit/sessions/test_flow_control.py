@@ -523,6 +523,25 @@ def test_of_the_holders_of_a_token_only_a_browser_is_pinged(
     assert (client.pings > 0) == is_pinged
 
 
+@pytest.mark.parametrize(("header", "is_pinged"), [(BROWSER, True), (b"User-Agent: node", False)])
+def test_only_node_js_gets_no_ping_while_its_message_arrives(
+    header: bytes, is_pinged: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(testing, "UPGRADE", testing.UPGRADE[:-2] + header + b"\r\n\r\n")
+    board = Board(FAST)
+    page = board.page
+    page.answered_pings = "none"
+    page.pings = 0
+    request = {"id": 9, "method": "set", "params": {"key": "board/1", "value": board.value(900)}}
+    data = client_frame(json.dumps(request).encode())
+    page.connection.deliver(data[:100])
+    board.run(0.5, board.change)
+    assert (page.pings > 0) == is_pinged
+    page.connection.deliver(data[100:])
+    board.run(0.1, board.change)
+    assert page.pings > 0
+
+
 @pytest.mark.parametrize("cut", [1, 10, 22, 30])
 def test_a_pong_is_understood_however_it_arrives(cut: int) -> None:
     board = Board(FAST)
