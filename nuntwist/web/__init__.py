@@ -28,7 +28,8 @@ Watches:
 
 The rest:
 
-- ``values.js`` checks and copies arguments, and ``errors.js`` has the errors.
+- ``values.js`` checks and copies arguments, and ``errors.js`` has the errors and the guard
+  that keeps a bug in the bookkeeping from losing a response.
 - ``events.js`` calls the application's listeners.
 - ``host.js`` checks the runtime.
 - ``typed.ts`` has the types for a schema. ``npm run types`` writes the client's ``types/``.

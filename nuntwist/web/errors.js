@@ -48,3 +48,28 @@ export const safely = (call) => {
     });
   }
 };
+
+/** Run some of the client's bookkeeping. An exception is only logged, because it must not lose the
+ * response to a write that has run. Rethrowing it, as `safely` does, would end a Node.js process.
+ * @template Result @param {() => Result} call @param {() => void} [onError] */
+export const guarded = (call, onError) => {
+  try {
+    return call();
+  } catch (error) {
+    console.error("nuntwist: internal error:", error);
+    onError?.();
+  }
+};
+
+/** Make each public method of an object `guarded`, and return the object.
+ * @template {object} Part @param {Part} part @param {() => void} [onError] */
+export const guardMethods = (part, onError) => {
+  const members = Object.getOwnPropertyDescriptors(Object.getPrototypeOf(part));
+  for (const [name, { value: method }] of Object.entries(members)) {
+    if (!method || name === "constructor") continue;
+    /** @param {unknown[]} args */
+    const call = (...args) => guarded(() => method.apply(part, args), onError);
+    Reflect.set(part, name, call);
+  }
+  return part;
+};

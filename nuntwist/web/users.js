@@ -10,6 +10,7 @@
 // store. That store has a copy of the token and the scopes, because workers have no `localStorage`,
 // and because a crash can lose its last changes while the outbox keeps the writes of that user.
 
+import { guardMethods } from "./errors.js";
 import { indexedItems, suppliedItems } from "./host.js";
 import { attempt } from "./storage.js";
 import { hooksOf } from "./tokens.js";
@@ -196,7 +197,7 @@ export class Users {
       const { Cache } = await import("./cache.js");
       await this.loading;
       const context = { database: this.#nameOf("cache"), rounded, matches };
-      session.state.cache = new Cache({ ...session, ...context });
+      session.state.cache = guardMethods(new Cache({ ...session, ...context }));
     } catch (error) {
       console.warn("nuntwist: the cache cannot be loaded:", error);
     }

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from pathlib import Path
 
 import pytest
 
 OLDEST = 26
+INTERNAL_ERRORS = Path(__file__).with_name("internal_errors.mjs")
+"""Pass this module to ``--import``, so that an internal error of the client fails the test."""
 
 
 def node_js() -> str:

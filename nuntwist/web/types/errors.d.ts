@@ -30,3 +30,10 @@ export declare const isAboutRights: ({ kind }: NuntwistError) => boolean;
  * without interrupting the client.
  * @param {() => void} call */
 export declare const safely: (call: () => void) => void;
+/** Run some of the client's bookkeeping. An exception is only logged, because it must not lose the
+ * response to a write that has run. Rethrowing it, as `safely` does, would end a Node.js process.
+ * @template Result @param {() => Result} call @param {() => void} [onError] */
+export declare const guarded: <Result>(call: () => Result, onError?: () => void) => Result | undefined;
+/** Make each public method of an object `guarded`, and return the object.
+ * @template {object} Part @param {Part} part @param {() => void} [onError] */
+export declare const guardMethods: <Part extends object>(part: Part, onError?: () => void) => Part;

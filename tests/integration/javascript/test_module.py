@@ -13,7 +13,7 @@ import pytest
 
 from nuntwist.client import Admin
 from tests.support.memory_nodes.rules import BOARDS, CHAT
-from tests.support.node_js import node_js
+from tests.support.node_js import INTERNAL_ERRORS, node_js
 from tests.support.processes.harness import PASSWORD, USER, Process
 from tests.support.processes.replica_set import Nodes
 
@@ -64,7 +64,7 @@ def test_each_javascript_test_script_passes_against_a_real_node(
         node.create("chat", "chat-token")
         Admin(f"http://{host}:{port}", USER, PASSWORD).set_rules("chat", CHAT + NESTED)
         done = subprocess.run(
-            [NODE, "--test", str(Path(__file__).with_name(script))],
+            [NODE, "--import", INTERNAL_ERRORS, "--test", str(Path(__file__).with_name(script))],
             env=os.environ | {"NUNTWIST_URL": f"http://{host}:{port}/", "NUNTWIST_SECRET": SECRET},
             capture_output=True,
             text=True,

@@ -1,4 +1,5 @@
 // A client whose WebSocket ends in the test, which plays the node.
+import "../../support/internal_errors.mjs";
 import { connect } from "../../../nuntwist/web/nuntwist.js";
 
 /** Run all pending promise callbacks. */
