@@ -9,6 +9,10 @@
 export const SILENCE_MS = 35_000;
 /** The timeout of a liveness probe. */
 const PROBE_MS = 10_000;
+/** The timeout of a request after SILENCE_MS and PROBE_MS have passed by the wall clock. Timers
+ * miss the time in which the process was frozen or the device slept, and the node has probably
+ * given up by then. */
+const LAST_CHANCE_MS = 1_000;
 /** The timeout of a watchdog's health check. */
 const HEALTH_MS = 35_000;
 /** The time between two ticks of a watchdog. */
@@ -119,6 +123,9 @@ export class IdleWatchdog {
   /** Whether a liveness probe waits for any message. */
   isProbing = false;
 
+  /** The wall time of the last message. */
+  #heardAt = 0;
+  #isLastChance = false;
   #ping;
   #onDead;
   /** @type {any} */
@@ -134,7 +141,18 @@ export class IdleWatchdog {
   /** Wait for the next silence, because the WebSocket has opened or a message has arrived. */
   restart() {
     this.stop();
+    this.#heardAt = Date.now();
     this.#timer = setTimeout(() => this.probe(), SILENCE_MS);
+  }
+
+  /** Record that a request or a probe was sent. The wall clock alone never ends a connection,
+   * because the timers of a hidden page are late too. */
+  sent() {
+    if (this.#isLastChance || Date.now() <= this.#heardAt + SILENCE_MS + PROBE_MS) return;
+    this.stop();
+    this.isProbing = true;
+    this.#isLastChance = true;
+    this.#timer = setTimeout(this.#onDead, LAST_CHANCE_MS);
   }
 
   /** Send a liveness probe now. */
@@ -147,6 +165,7 @@ export class IdleWatchdog {
 
   stop() {
     this.isProbing = false;
+    this.#isLastChance = false;
     clearTimeout(this.#timer);
   }
 }

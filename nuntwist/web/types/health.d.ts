@@ -29,6 +29,9 @@ export declare class IdleWatchdog {
     constructor(ping: () => void, onDead: () => void);
     /** Wait for the next silence, because the WebSocket has opened or a message has arrived. */
     restart(): void;
+    /** Record that a request or a probe was sent. The wall clock alone never ends a connection,
+     * because the timers of a hidden page are late too. */
+    sent(): void;
     /** Send a liveness probe now. */
     probe(): void;
     stop(): void;
