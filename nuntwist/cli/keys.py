@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, Final
 
@@ -55,6 +55,9 @@ _EXPRESSION: Final = re.compile(r"^'.*'$|[\s,&|][\w.\[\]]+\s*(?:[=<>]|!=)")
 _VARIABLE: Final = re.compile(r"\$?\{[A-Za-z_]\w*\}")
 """Matches a variable of a template in the rules, or of a JavaScript string, such as ``{id}``."""
 
+type _SayKey = Callable[[str, Raw, bool], None]
+"""Prints one line of a listing, given the key, its value, and whether to print JSON."""
+
 
 def _compact(value: Raw | bytes) -> bytes:
     return json.format(bytes(value), indent=-1)
@@ -70,6 +73,14 @@ def _say_entry(key: str, value: Raw, as_json: bool, **more: object) -> None:
         say_json({"key": key, "value": Raw(text), **more})
     else:
         say(f"{printable(key)}\t{printable(_compact(value).decode())}")
+
+
+def _say_size(key: str, value: Raw, as_json: bool) -> None:
+    size = len(_compact(value))
+    if as_json:
+        say_json({"key": key, "size": size})
+    else:
+        say(f"{printable(key)}\t{size}")
 
 
 def _json_or_string(text: str) -> Raw | str:
@@ -295,9 +306,16 @@ def _remove_key(db: client.Database, key: str) -> None:
 @click.option("--after", metavar="CURSOR", help="Continue a listing that --limit cut short")
 @click.option("--shallow", is_flag=True, help="Group nested keys by prefix, like directories")
 @click.option("--count", is_flag=True, help="Print only the number of keys")
+@click.option("--sizes", is_flag=True, help="Print the bytes of each value's JSON, not the value")
 @click.argument("pattern", default="*")
 def list_keys(
-    name: str, token: str | None, as_json: bool, count: bool, pattern: str, **options: Any
+    name: str,
+    token: str | None,
+    as_json: bool,
+    count: bool,
+    sizes: bool,
+    pattern: str,
+    **options: Any,
 ) -> None:
     """List the keys that match PATTERN, such as 'cards/*', each with a tab and its value.
 
@@ -305,7 +323,8 @@ def list_keys(
     BOUND, is parsed as JSON; if it is not valid JSON, it is taken as a string.
     """
     if count:
-        refuse_unused("with --count", "reverse", "limit", "after", "shallow")
+        refuse_unused("with --count", "reverse", "limit", "after", "shallow", "sizes")
+    say_key: _SayKey = _say_size if sizes else _say_entry
     query = {option: value for option, value in options.items() if value not in (None, False, {})}
     if "order_by" in query:
         for bound in query.keys() & {"from_", "to", "equal"}:
@@ -316,9 +335,9 @@ def list_keys(
             say_json({"count": number} if as_json else number)
             return
         if query or pattern.endswith("*"):
-            is_listed = _list(db, pattern, query, as_json) > 0
+            is_listed = _list(db, pattern, query, as_json, say_key) > 0
         else:
-            is_listed = _list_key(db, pattern, as_json)
+            is_listed = _list_key(db, pattern, as_json, say_key)
     if not is_listed:
         _suggest_pattern(pattern)
 
@@ -332,18 +351,20 @@ def _suggest_pattern(pattern: str) -> None:
         remark(printable(f"Nothing is listed; a pattern ends in *, as in {meant}."))
 
 
-def _list_key(db: client.Database, key: str, as_json: bool) -> bool:
+def _list_key(db: client.Database, key: str, as_json: bool, say_key: _SayKey) -> bool:
     """Print one key as a line of a listing; return whether it exists."""
     found = db.get_versioned(key, type=Raw)
     if found is not None:
-        _say_entry(key, found.value, as_json)
+        say_key(key, found.value, as_json)
     elif key.endswith("/") or "*" in key:
         meant = shlex.quote(completed_pattern(key))
         raise CliError(printable(f"There is no key {key}; a pattern ends in *, as in {meant}."))
     return found is not None
 
 
-def _list(db: client.Database, pattern: str, query: dict[str, Any], as_json: bool) -> int:
+def _list(
+    db: client.Database, pattern: str, query: dict[str, Any], as_json: bool, say_key: _SayKey
+) -> int:
     """Page through the results of a query and print them; return the number of lines."""
     listed = 0
     limit = query.get("limit", sys.maxsize)
@@ -355,7 +376,7 @@ def _list(db: client.Database, pattern: str, query: dict[str, Any], as_json: boo
             names.sort(reverse="reverse" in query)
         for name in names:
             if name in batch:
-                _say_entry(name, batch[name], as_json)
+                say_key(name, batch[name], as_json)
             elif as_json:
                 say_json({"prefix": name, "count": batch.prefixes[name]})
             else:

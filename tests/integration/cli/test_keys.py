@@ -142,6 +142,14 @@ def test_a_string_that_is_not_marked_as_json_is_imported_as_stored_text(run: Run
     assert run("ls", "-d", "d").out == 'a\t[1]\nb\t"[1]"\n'
 
 
+def test_ls_prints_the_bytes_of_each_value_as_json(run: Run, shared: Process) -> None:
+    shared.admin("use-db d tok", "set a [1, 2]", "set b/1 né")
+    assert run("ls", "-d", "d", "--sizes").out == "a\t5\nb/1\t5\n"
+    assert run("ls", "-d", "d", "--sizes", "--json", "a").out == '{"key":"a","size":5}\n'
+    assert run("ls", "-d", "d", "--sizes", "--shallow").out == "a\t5\nb/\t(1 key)\n"
+    is_refused(run("ls", "-d", "d", "--sizes", "--count"), "--sizes")
+
+
 def test_a_key_after_two_dashes_may_look_like_an_option(run: Run) -> None:
     assert run("set", "-d", "d", "--", "--k", "-1e-3").status == 0
     assert run("get", "-d", "d", "--", "--k").out == "-1e-3\n"
