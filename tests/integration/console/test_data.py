@@ -58,11 +58,21 @@ def test_the_tree_and_the_table_follow_changes(stored: Stored) -> None:
         window.setTimeout = (call, ms) => (ms === 2000 ? 0 : later(call, ms)); }"""
     )
     stored.client.merge("rooms/1/ben", {"age": 7})
-    expect(page.locator("tr.changed td")).to_have_text(["ben", "7", ""])
+    expect(page.locator("tr.changed td")).to_have_text(["ben", "7", "", "9 B"])
     stored.client.remove("rooms/1/ann")
     expect(keys(page)).to_have_text(["ben"])
     expect(page.get_by_role("link", name="rooms 1")).to_be_visible()
     check_accessible(page)
+
+
+def test_the_table_shows_the_bytes_of_each_value_as_json(stored: Stored) -> None:
+    stored.client.set_many({"a": "né", "b": ["x" * 2_044]})
+    page = stored.open("data")
+    sizes = page.locator(".keys td.size")
+    expect(sizes).to_have_text(["5 B", "2 KiB"])
+    expect(sizes.last).to_have_attribute("title", "2,048 bytes")
+    stored.client.set("a", None)
+    expect(sizes.first).to_have_text("4 B")
 
 
 def test_the_tree_finds_prefixes_behind_many_keys(stored: Stored) -> None:

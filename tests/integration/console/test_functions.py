@@ -9,7 +9,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from nuntwist.client import Admin, connect
+from nuntwist.client import Admin, NuntwistError, connect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
@@ -201,3 +201,12 @@ def test_a_job_that_somebody_has_retried_is_not_discarded(console: Console) -> N
     press(page.get_by_role("dialog"), "Discard")
     expect(page.get_by_text("the job has changed meanwhile")).to_be_visible()
     expect(job).to_contain_text("Failed")
+
+
+def test_a_refusal_by_code_is_not_blamed_on_rules_or_permissions(console: Console) -> None:
+    url = console.url.removesuffix("/console")
+    with connect(url, "app", token="tok") as db, pytest.raises(NuntwistError):
+        db.call("divide", {"total": 1, "parts": 0})
+    page = console.open("access?db=app&tab=refusals")
+    page.get_by_role("row").filter(has_text="divide").get_by_role("button").click()
+    expect(page.get_by_role("dialog")).to_contain_text("The code of a plugin or of a function")

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from nuntwist.cli import main
-from nuntwist.client import Admin
+from nuntwist.client import Admin, connect
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
@@ -49,6 +49,25 @@ def test_the_overview_shows_the_load_and_the_members(console: Console, tmp_path:
         nodes.kill((other + 1) % 3)
         expect(page.get_by_role("alert").first).to_contain_text("no primary")
         expect(page.get_by_text("Permanent loss of a majority").first).to_be_visible()
+        check_accessible(page)
+
+
+def test_a_session_is_found_by_the_id_of_its_client(console: Console) -> None:
+    console.node.create("locks")
+    page = console.open("node?tab=sessions")
+    javascript_id = page.evaluate(
+        """async () => {
+            const { connect } = await import("/nuntwist.js");
+            const db = connect({ database: "locks", token: "tok" });
+            await db.ready;
+            return db.id;
+        }"""
+    )
+    with connect(url(console.node), "locks", token="tok") as db:
+        for public_id in (javascript_id, db.id):
+            page.get_by_label("Find sessions").fill(public_id)
+            expect(page.locator("tbody tr")).to_have_count(1)
+            expect(page.locator("tbody tr")).to_contain_text(f"db.id {public_id}")
         check_accessible(page)
 
 

@@ -10,7 +10,7 @@ import { badge, button, card, clipped, counted, dialog, empty, explain, notice }
 /** @import { Context } from "../views.js" */
 /** @typedef {Client & {database: string | null, roles: string[], request: string, time: number,
  *   key: string | null, kind: string, reason: string, action: string | null, count: number,
- *   template: string | null}} Refusal */
+ *   template: string | null, by_plugin: boolean}} Refusal */
 
 const REFRESH_MS = 3_000;
 
@@ -42,6 +42,9 @@ function brokenLimit({ kind, reason }) {
 async function advice({ db, link }, refusal) {
   const { request, standing, user, kind, database, template } = refusal;
   const users = h("a", { href: link("access", { tab: "users" }) }, "Users and tokens");
+  if (refusal.by_plugin) {
+    return ["The code of a plugin or of a function has refused this request, not the rules."];
+  }
   if (refusal.reason.startsWith("the growth")) {
     return [
       "The visitors of this address have added as much data as growth in [auth] allows. ",

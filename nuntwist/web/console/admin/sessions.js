@@ -21,7 +21,8 @@ import {
 /** @import { Client } from "./panels.js" */
 /** @import { Context } from "../views.js" */
 /** @typedef {Client & {id: number, since: number, dialect: string, database: string | null,
- *   watches: number, watching: string[], backlog: number, is_self: boolean}} Report */
+ *   public_id: string | null, watches: number, watching: string[], backlog: number,
+ *   is_self: boolean}} Report */
 
 const PAGE = 25;
 const REFRESH_MS = 3_000;
@@ -33,7 +34,10 @@ function sessionRow(report, disconnect) {
   const unnamed = report.watches - report.watching.length;
   const none = (/** @type {string} */ text) => h("span", { class: "muted" }, text);
   return [
-    who(report, report.is_self),
+    [
+      ...who(report, report.is_self),
+      report.public_id !== null && below(["db.id ", h("code", {}, report.public_id)]),
+    ],
     [
       report.database === null ? none("–") : clipped(report.database),
       below(report.dialect === "json" ? "JSON" : "Classic"),
@@ -79,7 +83,7 @@ export function sessionsCard({ db, signal, params: given }) {
     type: "search",
     value: given.get("match"),
     "aria-label": "Find sessions",
-    placeholder: "User, address or database",
+    placeholder: "User, address, database or id",
   });
   const slow = h("input", { type: "checkbox" });
   /** The cursors of the result pages visited so far, ending with the current one. The Previous

@@ -2,7 +2,7 @@
 
 import { arrange, fill, h, icon, update } from "../ui/dom.js";
 import { dated, preview } from "../ui/json.js";
-import { badge, clipped } from "../ui/ui.js";
+import { badge, clipped, counted, size } from "../ui/ui.js";
 
 /** @import { Page } from "./paging.js" */
 /** A key with the value that its row showed when it was ticked. The table sets `isOutdated` when
@@ -31,6 +31,12 @@ function commonFields(values) {
     .filter(([name, count]) => count >= 0.7 * values.length && /^[^.]{1,60}$/.test(name))
     .slice(0, MAX_COLUMNS)
     .map(([name]) => name);
+}
+
+/** Make the cell with the size of a value, in bytes of JSON. @param {any} value */
+function sizeCell(value) {
+  const bytes = new TextEncoder().encode(JSON.stringify(value)).length;
+  return h("td", { class: "size muted", title: counted(bytes, "byte") }, size(bytes));
 }
 
 export class KeyTable {
@@ -102,7 +108,8 @@ export class KeyTable {
     const named = fields.map((name) => column(name, name));
     const key = column("Key", "");
     key.prepend(h("label", { class: "select" }, this.#all));
-    fill(this.#head, key, fields.length ? [...named, rest] : column("Value", "."));
+    const sizes = h("th", { scope: "col", class: "size" }, "Size");
+    fill(this.#head, key, fields.length ? [...named, rest] : column("Value", "."), sizes);
     this.element.classList.toggle("whole", !fields.length);
     this.fields = fields;
   }
@@ -122,7 +129,7 @@ export class KeyTable {
       shown.value = value;
       if (shown.tick && changed.has(key)) shown.tick.isOutdated = true;
       if (known && columnsFit && !changed.has(key)) return row;
-      arrange(row, [row.cells[0], ...this.#cells(value)]);
+      arrange(row, [row.cells[0], ...this.#cells(value), sizeCell(value)]);
       if (changed.has(key)) {
         row.classList.add("changed");
         clearTimeout(shown.timer);
