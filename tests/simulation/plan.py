@@ -66,6 +66,7 @@ class Plan:
     :ivar visitors: the number of clients whose rights come from rules, which an administrator
         changes now and then.
     :ivar query_readers: the number of clients that send linearizable queries.
+    :ivar contenders: the number of clients that compete for a lock.
     :ivar bursts: the share of a JSON client's writes that begin a burst of pipelined increments. If
         it is not zero, half of the nodes run only a few calls of each forwarded request, as a busy
         primary does.
@@ -83,6 +84,7 @@ class Plan:
     crowd: int = 0
     visitors: int = 0
     query_readers: int = 0
+    contenders: int = 0
     bursts: float = 0.0
     conflict_writers: int = 0
     arbiters: int = 0
@@ -114,6 +116,15 @@ class Plan:
 _DISK: Final = Plan(faults=(*USUAL_FAULTS, "disk-fails"))
 _STARTS: Final = Plan(apart=(0.0, 1.5), start_faults=START_FAULTS, seconds=3.0)
 _PAGES: Final = Plan(writers=2, watchers=0, pages=4, faults=PAGE_FAULTS)
+_LOCKS: Final = Plan(
+    writers=1,
+    watchers=0,
+    contenders=3,
+    seconds=25.0,
+    rest=60.0,
+    faults=("stop", "stop", "crash", "crash", "drop", "flush-hangs"),
+    in_turn=True,
+)
 _CROWD: Final = Plan(writers=1, watchers=0, pages=1, crowd=1_000, seconds=6.0, faults=CROWD_FAULTS)
 _ENGINE: Final = Plan(
     config=NodeConfig(write_concern="majority", oplog_url="memory://"),
@@ -148,6 +159,8 @@ PLANS: Final[Mapping[str, Plan]] = {
     "full": Plan(faults=("disk-full", "disk-fails", "drop", "isolate", "stop")),
     # Flushes hang for long enough that a primary hands over its role.
     "hung": Plan(writers=2, pages=1, seconds=20.0, faults=("flush-hangs", "drop", "crash")),
+    # Clients compete for a lock, during restarts, kills and hung flushes.
+    "locks": _LOCKS,
     # The nodes start for the first time in random order, while connections fail.
     # Each may create a replica set of its own.
     "starts": replace(_STARTS, config=NodeConfig(write_concern="majority", election_quorum="auto")),
@@ -208,6 +221,7 @@ PLANS: Final[Mapping[str, Plan]] = {
         faults=(*_ENGINE.faults, "disk-fails"),
     ),
     "engine-hung": replace(_ENGINE, seconds=20.0, faults=("flush-hangs", "drop", "crash")),
+    "engine-locks": replace(_LOCKS, config=_ENGINE.config, readers=1),
     "engine-failovers": replace(
         _ENGINE,
         faults=("cut-off-primary", "crash-ahead", "crash-in-election", "engine-slow", "stop"),
@@ -272,6 +286,7 @@ MIX: Final[Sequence[str]] = (
     "bursts",
     "from-snapshots",
     "hung",
+    "locks",
 )
 """The names of the plans that consecutive seeds cycle through."""
 ENGINE_MIX: Final[Sequence[str]] = (
@@ -284,6 +299,7 @@ ENGINE_MIX: Final[Sequence[str]] = (
     "engine-partitions",
     "engine-rules",
     "engine-hung",
+    "engine-locks",
 )
 """The names of the plans that consecutive seeds cycle through with ``--engine``."""
 

@@ -34,6 +34,7 @@ from tests.simulation.acknowledged_writes import Violation, values_in_tails
 from tests.simulation.adversary import FAULTS, Adversary
 from tests.simulation.clients.client import DATABASE, OPERATOR, TOKEN, Client, ask
 from tests.simulation.clients.conflicts import CONFLICT_DATABASE, Arbiter, ConflictWriter
+from tests.simulation.clients.locks import Contender, check_order
 from tests.simulation.clients.pages import GUEST, Page, RoomPage
 from tests.simulation.clients.readers import QueryReader
 from tests.simulation.clients.visitors import RulesAdmin, Visitor
@@ -196,6 +197,7 @@ class Run:
             self._until(self._has_rules, "the rules are not everywhere")
         self.pages += [Visitor(cluster, next(numbers)) for _ in range(plan.visitors)]
         self.readers = [QueryReader(cluster, next(numbers)) for _ in range(plan.query_readers)]
+        self.contenders = [Contender(cluster, next(numbers)) for _ in range(plan.contenders)]
 
     # -- conditions --------------------------------------------------------------------------
 
@@ -253,6 +255,10 @@ class Run:
         readers = [node for node in self.cluster.living if node.is_reader]
         return self._is_formed(primary) or self.cluster.invariants.unlike(members + readers, now)
 
+    def _have_all_locked(self, primary: SimulatedNode) -> str | None:
+        waiting = [one.number for one in self.contenders if not one.is_finished]
+        return f"{waiting} do not get it" if waiting else None
+
     def _are_decided(self, primary: SimulatedNode) -> str | None:
         conflicts = primary.node.catalogue.by_name[CONFLICT_DATABASE.encode()].conflicts
         return f"{conflicts}" if conflicts else None
@@ -272,6 +278,11 @@ class Run:
             page.is_writing = False
         for arbiter in self.arbiters:
             arbiter.always_responds = True
+        for contender in self.contenders:
+            contender.is_finishing = True
+        if self.contenders:
+            self._until(self._have_all_locked, "the lock is stuck")
+            check_order(self.contenders)
         if self.arbiters:
             self._until(self._are_decided, "not decided")
         if self.pages:
@@ -280,6 +291,8 @@ class Run:
             arbiter.stop()
         for page in self.pages:
             page.stop()
+        for contender in self.contenders:
+            contender.stop()
 
     def _check_lost_writes(self) -> None:
         """Check that each acknowledged write that the log lacks is in a file of rolled-back writes.

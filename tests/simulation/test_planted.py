@@ -20,6 +20,7 @@ from twisted.internet.defer import succeed
 
 from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import KEY, NO_EPOCH, SET, VALUE, Epoch, LogEntry, Position
+from nuntwist.client.presence import EphemeralKeys
 from nuntwist.client.requests import Requests
 from nuntwist.client.state import Watch
 from nuntwist.cluster.bully.election.bully import Bully
@@ -46,6 +47,7 @@ from nuntwist.database.queries.window import Window
 from nuntwist.errors import CommandError
 from nuntwist.interfaces import IOplog, Received
 from nuntwist.net.tcp import TcpProtocol
+from nuntwist.operations.writes import conditions
 from nuntwist.operations.writes.conflicts import Conflicts
 from nuntwist.pipeline.arbitration import Arbitration
 from nuntwist.pipeline.pipeline import Pipeline
@@ -582,6 +584,33 @@ def overlook_a_reset(patch: Patch) -> None:
     patch.setattr(Watch, "begin", lambda self, reset, sent: original(self, False, sent))
 
 
+def bring_a_lost_lock_back(patch: Patch) -> None:
+    """Planted bug: the client creates a lock again that it has lost, like any ephemeral key."""
+    original = EphemeralKeys._record
+    patch.setattr(
+        EphemeralKeys,
+        "_record",
+        lambda self, operation, value, has_condition: original(self, operation, value, False),
+    )
+
+
+def forget_to_renew_locks(patch: Patch) -> None:
+    """Planted bug: the client leaves its lock at the node that it was connected to."""
+    patch.setattr(EphemeralKeys, "_renew_lock", lambda self, key, own: None)
+
+
+def pass_every_check(patch: Patch) -> None:
+    """Planted bug: the node lets a former holder of a lock write."""
+    original = conditions._is_met
+    patch.setattr(
+        conditions,
+        "_is_met",
+        lambda author, database, write, old: (
+            write.kind == "check" or original(author, database, write, old)
+        ),
+    )
+
+
 def plan(*faults: str, base: str = "usual", seconds: float = 3.0, **more: Any) -> Plan:
     """Return a short plan in which the given faults follow each other, starting almost at once."""
     return replace(PLANS[base], faults=faults, in_turn=True, seconds=seconds, rest=15.0, **more)
@@ -594,6 +623,7 @@ PAGES_DEPOSED = plan("depose", base="pages", seconds=6.0)
 AHEAD = plan("crash-ahead", seconds=6.0)
 RESTORE = plan("restore", seconds=5.0)
 DISPUTES = plan("depose", base="arbiters", seconds=2.5)
+LOCKS = plan(base="locks", seconds=40.0, writers=0)
 BOTH_SERVE = "node . serves, and node . is primary"
 LACKS = "primary of epoch .* lacks the write"
 WRONG_PICTURE = "page .* (sees other values|was sent .* after)"
@@ -647,6 +677,9 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (leave_a_timer, "delayed calls are left", QUIET),
     (number_a_repeated_write_anew, r"too often|after \d+ increments", replace(PAGES, pages=10)),
     (overlook_a_reset, "sees other values", plan("depose", base="pages-primary")),
+    (bring_a_lost_lock_back, "the lock is stuck", replace(LOCKS, contenders=1)),
+    (forget_to_renew_locks, "has lost the lock", LOCKS),
+    (pass_every_check, "wrote at .*, after", LOCKS),
     (respond_before_the_engine, "which the engine lacks", plan(base="engine", seconds=0.5)),
     (
         append_without_a_condition,

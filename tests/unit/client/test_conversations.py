@@ -341,7 +341,9 @@ class PythonClient:
 
     def call(self, name: str, method: str, arguments: list[Any], options: dict[str, Any]) -> None:
         async def work() -> None:
-            self._report(name, "returns", await getattr(self._db, method)(*arguments, **options))
+            result = await getattr(self._db, method)(*arguments, **options)
+            shown = {"version": result.version} if method == "transaction" else result
+            self._report(name, "returns", shown)
 
         if method == "update":
             arguments.append(lambda value: value + 1)

@@ -1,0 +1,321 @@
+"""Ephemeral keys are right across a reconnect: a renewal keeps a key and its version, and a key
+that a write has taken does not return."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from nuntwist.client import Conflict
+from nuntwist.database import lifetimes
+from nuntwist.testing import MemoryNode, PageConnection
+from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.memory_client import MemoryDatabase
+from tests.support.memory_nodes.rules import Site, site_with_functions, token_of
+from tests.support.memory_sets.all_roles import PRIMARY, READER, SECONDARY, AllRoles
+
+NAME = "s" * 32
+RULES = """
+[keys."online/{id}"]
+list = "anyone"
+write = "anyone"
+
+[keys."seats/{id}"]
+require = [{ on = ["create", "update", "delete"], if = "false", message = "never" }]
+
+[functions.sit]
+call = "anyone"
+
+[functions.kick]
+call = "anyone"
+
+[functions.swap]
+call = "anyone"
+"""
+CODE = """
+from nuntwist.app import App
+
+app = App()
+
+@app.transaction
+def sit(context):
+    context.set("seats/1", "taken", ephemeral=True)
+
+@app.transaction
+def kick(context, key: str):
+    context.remove(key)
+
+@app.transaction
+def swap(context, key: str):
+    context.set(key, 2, if_exists=True)
+"""
+
+
+@pytest.fixture
+def site() -> Site:
+    return site_with_functions(rules=RULES, code=CODE)
+
+
+def events(page: PageConnection) -> list[tuple[str, str]]:
+    page.messages()
+    found, page.notifications = page.notifications, []
+    return [(one["params"]["event"], one["params"]["text"]) for one in found]
+
+
+def renew(page: PageConnection, key: str, **params: Any) -> Any:
+    return page.call("set", key=key, ephemeral=True, renew=True, **params)
+
+
+def at_another_node(site: Site, user: str) -> PageConnection:
+    """Log in so that the session's ephemeral keys belong to another node."""
+    presence = site.node.node.presence
+    address, presence._address = presence._address, b"other:3014"
+    page = site.visitor(user, session=NAME)
+    presence._address = address
+    return page
+
+
+def away(db: MemoryDatabase, seconds: float) -> None:
+    db.driver.cut()
+    db.driver.run(seconds)
+
+
+def come_back(db: MemoryDatabase) -> None:
+    db.driver.is_cut = False
+    db.driver.run(2)
+    assert db.status == "online"
+
+
+@pytest.fixture
+def db(site: Site) -> MemoryDatabase:
+    return MemoryDatabase(site.node, "d", token="t")
+
+
+# -- a key keeps its version -----------------------------------------------------------------------
+
+
+def test_a_renewal_changes_neither_the_value_nor_the_version_nor_the_ttl(site: Site) -> None:
+    first = site.visitor("ann", session=NAME)
+    written = first.call("set", key="online/1", value=1, ephemeral=True, ttl_ms=60_000)
+    lifetime = first.call("lifetime", key="online/1")
+    site.back_end.call("watch", patterns=["*"])
+    site.back_end.changes()
+    site.node.clock.advance(1)
+    second = site.visitor("ann", session=NAME)
+    assert renew(second, "online/1", value=2, ttl_ms=999_000) == written
+    assert second.call("lifetime", key="online/1") == lifetime
+    assert site.value("online/1") == 1
+    assert site.back_end.changes() == []
+
+
+def test_the_holder_of_a_lock_can_check_and_release_it_after_a_reconnect(
+    site: Site, db: MemoryDatabase
+) -> None:
+    version = db.set("lock", 1, if_exists=False, ephemeral=True)
+    away(db, 2)
+    come_back(db)
+    db.driver.run(20)
+    db.transaction([{"op": "check", "key": "lock", "if_version": version}])
+    db.remove("lock", if_version=version)
+    assert site.value("lock") is None
+
+
+def ask(nodes: AllRoles, page: PageConnection, method: str, **params: Any) -> Any:
+    page.send(json.dumps({"id": 0, "method": method, "params": params}))
+    nodes.run(0.2)
+    (response,) = [message for message in page.messages() if "id" in message]
+    return response.get("result") or response["error"]
+
+
+@pytest.mark.parametrize("setup", ["majority", "engine"])
+@pytest.mark.parametrize("role", ["primary", "reader", "worker-of-secondary"])
+def test_a_key_follows_its_client_to_another_node(setup: str, role: str) -> None:
+    nodes = AllRoles(setup, role)
+    nodes.admin(PRIMARY, "create-db d t")
+    nodes.until(nodes.is_equal)
+    first, second = nodes.page(SECONDARY), nodes.page()
+    ask(nodes, first, "login", database="d", token="t", session=NAME)
+    written = ask(nodes, first, "set", key="lock", value=1, ephemeral=True)
+    first.close()
+    ask(nodes, second, "login", database="d", token="t", session=NAME)
+    assert events(second) == [("renew", "lock")]
+    params = {"key": "lock", "ephemeral": True, "renew": True}
+    assert ask(nodes, second, "set", if_exists=True, **params) == written
+    nodes.run(20)
+    assert ask(nodes, second, "get", key="lock") == {"value": 1, **written}
+    nodes.admin(READER, "use-db d t", "remove lock")
+    nodes.run(0.2)
+    assert events(second) == [("disowned", "lock")]
+    assert kind(ask(nodes, second, "set", value=1, **params)) == "conflict"
+
+
+@pytest.mark.parametrize("fault", ["a hung primary", "no majority"])
+def test_the_grace_period_begins_anew_after_a_failover(fault: str) -> None:
+    nodes = AllRoles("majority", "secondary")
+    nodes.admin(PRIMARY, "create-db d t")
+    nodes.until(nodes.is_equal)
+    holder = nodes.page()
+    ask(nodes, holder, "login", database="d", token="t", session=NAME)
+    ask(nodes, holder, "set", key="lock", value=1, ephemeral=True)
+    if fault == "a hung primary":
+        nodes.nodes[PRIMARY].flush_hangs = True
+        ask(nodes, (other := nodes.page(PRIMARY)), "login", database="d", token="t")
+        other.call("set", key="other", value=1)
+        nodes.run(3)
+        holder.close()
+    else:
+        holder.close()
+        for place in (PRIMARY, 3):
+            nodes.nodes[place].crash()
+        nodes.run(20)
+        nodes.start(3)
+    nodes.until(lambda: any(nodes.nodes[place].node.node_state.is_primary for place in (2, 3)))
+    database = nodes.asked.catalogue.by_name[b"d"]
+    assert 4.5 < nodes.until(lambda: database.value(b"lock") is None) < 7
+
+
+# -- keys of functions -----------------------------------------------------------------------------
+
+
+def test_a_visitor_renews_a_key_that_only_a_function_may_write(site: Site) -> None:
+    at_another_node(site, "ann").call("call", name="sit")
+    version = site.back_end.call("get", key="seats/1")["version"]
+    page = site.visitor("ann", session=NAME)
+    assert events(page) == [("renew", "seats/1")]
+    assert renew(page, "seats/1", if_exists=True) == {"version": version}
+    site.node.clock.advance(30)
+    assert site.value("seats/1") == "taken"
+    page.close()
+    site.node.clock.advance(7)
+    assert site.value("seats/1") is None
+
+
+def test_a_renewal_gives_no_right_to_write_the_key(site: Site) -> None:
+    page = site.visitor("ann", session=NAME)
+    page.call("call", name="sit")
+    renew(page, "seats/1", value="forged", ttl_ms=1)
+    site.node.clock.advance(1)
+    assert site.value("seats/1") == "taken"
+    assert kind(renew(page, "seats/2", value="forged")) == "forbidden"
+
+
+def test_another_user_with_the_same_session_name_learns_and_renews_nothing(site: Site) -> None:
+    at_another_node(site, "ann").call("call", name="sit")
+    stranger = site.visitor("eve", session=NAME)
+    assert events(stranger) == []
+    assert kind(renew(stranger, "seats/1", if_exists=True)) == "forbidden"
+
+
+def test_a_key_of_a_call_that_runs_after_the_reconnect_is_named_too(site: Site) -> None:
+    late = at_another_node(site, "ann")
+    page = site.visitor("ann", session=NAME)
+    late.call("call", name="sit")
+    assert events(page) == [("renew", "seats/1")]
+
+
+def test_a_call_works_in_a_session_with_an_ephemeral_key(site: Site, db: MemoryDatabase) -> None:
+    db.set("online/1", 1, ephemeral=True)
+    assert db.call("sit") is None
+    assert site.value("seats/1") == "taken"
+
+
+# -- which keys return -----------------------------------------------------------------------------
+
+TAKINGS = {
+    "remove": ("remove", {"key": "online/1"}),
+    "pattern": ("remove", {"pattern": "online/*"}),
+    "function": ("call", {"name": "kick", "args": {"key": "online/1"}}),
+    "permanent": ("set", {"key": "online/1", "value": 2}),
+    "another session": ("set", {"key": "online/1", "value": 2, "ephemeral": True}),
+}
+
+
+@pytest.mark.parametrize("taking", TAKINGS)
+@pytest.mark.parametrize("is_connected", [True, False])
+def test_a_key_that_a_write_has_taken_stays_away(
+    site: Site, db: MemoryDatabase, taking: str, is_connected: bool
+) -> None:
+    db.set("online/1", 1, ephemeral=True)
+    other = site.node.page("d", "t", session=NAME)
+    method, params = TAKINGS[taking]
+    if not is_connected:
+        away(db, 1)
+    assert "data" not in other.call(method, **params)
+    other.call("remove", key="online/1")
+    db.driver.run(0.1)
+    if is_connected:
+        # A client that was told does not depend on the node's memory.
+        site.node.node.catalogue.by_name[b"d"].lifetimes._disowned.clear()
+    away(db, 20)
+    come_back(db)
+    assert site.value("online/1") is None
+
+
+def test_only_a_key_without_a_condition_returns_after_a_long_outage(
+    site: Site, db: MemoryDatabase
+) -> None:
+    db.set("online/1", 1, ephemeral=True)
+    db.update("online/1", lambda number: number + 1)
+    db.increment("online/2", ephemeral=True)
+    added = db.add("online/", 3, ephemeral=True)
+    version = db.set("lock", 1, if_exists=False, ephemeral=True)
+    db.update("updated", lambda _: 1, ephemeral=True)
+    db.call("sit")
+    away(db, 20)
+    assert site.value("online/1") is None
+    come_back(db)
+    assert [site.value(key) for key in ("online/1", "online/2", added)] == [2, 1, 3]
+    assert [site.value(key) for key in ("lock", "updated", "seats/1")] == [None] * 3
+    with pytest.raises(Conflict, match='the key "lock" does not meet'):
+        db.transaction([{"op": "check", "key": "lock", "if_version": version}])
+
+
+def test_a_key_that_is_set_again_after_its_removal_returns(site: Site, db: MemoryDatabase) -> None:
+    db.set("online/1", 1, ephemeral=True)
+    db.remove("online/1")
+    db.set("online/1", 2, ephemeral=True)
+    away(db, 20)
+    come_back(db)
+    assert site.value("online/1") == 2
+
+
+def test_a_write_that_keeps_the_owner_disowns_nothing(site: Site) -> None:
+    page = site.visitor("ann", session=NAME)
+    page.call("set", key="online/1", value={}, ephemeral=True)
+    page.call("set", key="online/1", value={}, ephemeral=True)
+    site.back_end.call("merge", key="online/1", value={"muted": True}, ttl_ms=1_000)
+    site.node.clock.advance(2)
+    assert site.value("online/1") is None
+    assert events(page) == []
+
+
+def test_only_the_latest_disowned_keys_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lifetimes, "MAX_DISOWNED", 2)
+    node = MemoryNode()
+    node.admin("create-db d t")
+    page = node.page("d", "t", session=NAME)
+    for key in "abc":
+        page.call("set", key=key, value=1, ephemeral=True)
+        page.call("remove", key=key)
+    assert ["version" in renew(page, key, value=1) for key in "cba"] == [False, False, True]
+
+
+# -- the error of a condition ----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("token", "key", "subject"),
+    [
+        ("t", "seats/1", 'the key "seats/1"'),
+        (token_of("ann"), "online/1", 'the key "online/1"'),
+        (token_of("ann"), "seats/1", "a key"),
+    ],
+    ids=["back end", "readable", "unreadable"],
+)
+def test_a_failed_condition_in_a_function_names_a_key_that_the_caller_may_read(
+    site: Site, token: str, key: str, subject: str
+) -> None:
+    error = site.node.page("d", token).call("call", name="swap", args={"key": key})
+    assert error["message"] == f"{subject} does not meet the condition of the write"
