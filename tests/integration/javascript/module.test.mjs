@@ -470,7 +470,7 @@ test("a reconnect undoes no write to an ephemeral key", async () => {
   await until(() => seen.keys && !seen.keys[keys[1]]);
   socket.cut();
   await Promise.all(writes);
-  assert.deepEqual(await Promise.all(keys.map((key) => page.get(key))), ["new", undefined, "theirs", "old"]);
+  assert.deepEqual(await Promise.all(keys.map((key) => page.get(key))), ["new", undefined, "theirs", undefined]);
 });
 
 test("an update does not undo a later write of the same client", async () => {

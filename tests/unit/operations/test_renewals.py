@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from nuntwist.base.log_entry import ADMIN_ID, BEGIN_EPOCH
 from nuntwist.client import Conflict
 from nuntwist.database import lifetimes
 from nuntwist.testing import MemoryNode, PageConnection
@@ -174,6 +175,32 @@ def test_the_grace_period_begins_anew_after_a_failover(fault: str) -> None:
     nodes.until(lambda: any(nodes.nodes[place].node.node_state.is_primary for place in (2, 3)))
     database = nodes.asked.catalogue.by_name[b"d"]
     assert 4.5 < nodes.until(lambda: database.value(b"lock") is None) < 7
+
+
+def test_a_new_primary_ignores_the_end_of_a_session_that_was_decided_before_its_epoch() -> None:
+    nodes = AllRoles("majority", "secondary")
+    nodes.admin(PRIMARY, "create-db d t")
+    nodes.until(nodes.is_equal)
+    holder = nodes.page(READER)
+    ask(nodes, holder, "login", database="d", token="t", session=NAME)
+    ask(nodes, holder, "set", key="lock", value=1, ephemeral=True)
+    nodes.nodes[PRIMARY].crash()
+    nodes.run(0.1)
+    reader = nodes.nodes[READER].node
+    database = reader.catalogue.by_name[b"d"]
+    reader.presence._end(database, holder.protocol.session.identity.owner)
+    nodes.run(10)
+    assert database.value(b"lock") == b"1"
+
+
+def test_a_barrier_does_not_prolong_the_grace_period(site: Site) -> None:
+    page = site.visitor("ann", session=NAME)
+    page.call("set", key="online/1", value=1, ephemeral=True)
+    page.close()
+    for _ in range(7):
+        site.node.node.state.decide(BEGIN_EPOCH, ADMIN_ID, b"barrier", b"")
+        site.node.clock.advance(1)
+    assert site.value("online/1") is None
 
 
 # -- keys of functions -----------------------------------------------------------------------------
