@@ -572,3 +572,28 @@ tests:
               summary: "The data directory of a was copied or moved."
               description: >-
                 Its uploads and links are suspended. Run nun-db declare moved, or declare copy.
+
+  # The node "c" flushes slowly, but only once a minute.
+  - interval: 1m
+    input_series:
+      - series: 'nuntwist_log_flush_seconds_sum{job="nuntwist", instance="a"}'
+        values: 0+12x20
+      - series: 'nuntwist_log_flush_seconds_count{job="nuntwist", instance="a"}'
+        values: 0+60x20
+      - series: 'nuntwist_log_flush_seconds_sum{job="nuntwist", instance="b"}'
+        values: 0+30x20
+      - series: 'nuntwist_log_flush_seconds_count{job="nuntwist", instance="b"}'
+        values: 0+1200x20
+      - series: 'nuntwist_log_flush_seconds_sum{job="nuntwist", instance="c"}'
+        values: 0+2x20
+      - series: 'nuntwist_log_flush_seconds_count{job="nuntwist", instance="c"}'
+        values: 0+1x20
+    alert_rule_test:
+      - alertname: NuntwistSlowFlushes
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: nuntwist, instance: a, severity: warning}
+            exp_annotations:
+              summary: "Flushes of the log of a take over 100 ms on average."
+              description: >-
+                Writes wait for them. Check the load of the disk, and the IOPS limit of its volume.

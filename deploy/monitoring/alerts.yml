@@ -219,6 +219,20 @@ groups:
             Find the client that opens them, raise NUN_MAX_CONNECTIONS or
             NUN_MAX_CONNECTIONS_PER_ADDRESS, or add instances or readers.
 
+      # The second condition ignores a log that flushes rarely, as with NUN_DURABILITY=os.
+      - alert: NuntwistSlowFlushes
+        expr: >-
+          rate(nuntwist_log_flush_seconds_sum{worker=~"0|"}[5m])
+          / rate(nuntwist_log_flush_seconds_count{worker=~"0|"}[5m]) > 0.1
+          and increase(nuntwist_log_flush_seconds_count{worker=~"0|"}[5m]) > 20
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Flushes of the log of {{ $labels.instance }} take over 100 ms on average."
+          description: >-
+            Writes wait for them. Check the load of the disk, and the IOPS limit of its volume.
+
       - alert: NuntwistDiskLow
         expr: >-
           nuntwist_disk_free_bytes{worker=~"0|"} < 0.1 * nuntwist_disk_size_bytes

@@ -16,9 +16,10 @@ from nuntwist.base.error_reports import report_exception
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.base.time_limit import Interrupted, TimeLimit
-from nuntwist.errors import CommandError, ErrorKind, UsageError
+from nuntwist.errors import CommandError, Error, ErrorKind, UsageError
 from nuntwist.operations.hanging_calls import HangingCalls
 from nuntwist.operations.recent_errors import RecentErrors
+from nuntwist.operations.refused import PLUGIN_FAILED
 
 _application_logger = Logger("nuntwist.app")
 _plugin_logger = Logger("nuntwist.plugins")
@@ -77,12 +78,12 @@ class PluginCalls:
                 )
             if isinstance(error, UsageError):
                 text = f"the {kind} {name} has failed: {error.reason}"
-                raise CommandError(text.encode(), ErrorKind.INVALID) from None
+                raise CommandError(Error(ErrorKind.INVALID, text.encode(), PLUGIN_FAILED)) from None
             text = f"the {kind} {name} has failed: see the log of the node"
             if isinstance(error, Interrupted):
                 self.interruptions += 1
                 text = f"the {kind} {name} was {error}"
-            raise CommandError(text.encode(), ErrorKind.INTERNAL) from None
+            raise CommandError(Error(ErrorKind.INTERNAL, text.encode(), PLUGIN_FAILED)) from None
         return result
 
     def failed(self, name: str, failure: Failure, effect: str, kind: str = "plugin") -> None:

@@ -21,6 +21,9 @@ MAX_DATA = 1024
 node saves the response, in case the client retries the request."""
 REFUSED = "refused"
 """The ``Error.code`` of a ``Refused``."""
+PLUGIN_FAILED = "plugin_failed"
+"""The ``Error.code`` of a request that is refused because a plugin or a function has raised another
+exception, or has run for too long."""
 RESERVED_FIELDS = frozenset(
     {"kind", "retry", "retry_after_ms", "index", "key", "value", "version", "stored"}
     | {"title", "status", "detail"}

@@ -29,6 +29,7 @@ In reading order:
 - ``fast_path``, ``fast_path_json``  plain reads and writes of each dialect, without the dispatcher
 - ``blocking_calls``                 calls that wait: for password hashing, the disk, a majority or
                                      the primary
+- ``latency``                        measures the response times of reads and writes
 - ``long_responses``                 sends the classic ``keys`` listing of a large database in
                                      slices
 - ``idempotency``                    makes retried writes run once, and in order

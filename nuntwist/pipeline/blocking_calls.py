@@ -12,6 +12,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
+from nuntwist.base.metrics import Counters
 from nuntwist.commit.journal import Journal
 from nuntwist.database.queries.listing import Listing
 from nuntwist.errors import NO_DATABASE
@@ -33,6 +34,7 @@ class BlockingCalls:
     long_responses: LongResponses
     journal: Journal
     scheduler: Scheduler
+    counters: Counters
 
     def run(self, session: Session, call: Call, operation: DeclaredOperation) -> None:
         """Run a call, and respond now or when its outcome is known. The current batch must be
@@ -47,6 +49,8 @@ class BlockingCalls:
         has_concern = concerns.holds(session, operation) and not unmet_need(
             session, operation, call
         )
+        # A write that meets its concern changes `arrived_at`, so read that first.
+        arrived_at = session.input.arrived_at if has_concern and not operation.waits else None
         if has_concern and not operation.writes:
             # The Deferred of `when_linearizable` fires while log entries are being applied, so run
             # the read later, as a separate task of the scheduler.
@@ -61,10 +65,14 @@ class BlockingCalls:
                 # The call may have added a barrier, which must not wait for the call's end.
                 self.scheduler.open_turn()
             session.input.block(Reason.CALL)
-            outcome.addErrback(error_of).addCallback(self._respond_late, session, call, awaits_log)
+            outcome.addErrback(error_of).addCallback(
+                self._respond_late, session, call, awaits_log, arrived_at
+            )
         else:
             self.batches.respond(session, call, outcome)
             self.batches.commit()
+            if arrived_at is not None:
+                self._record_latency(call, arrived_at)
 
     def _start_confirmed(self, _: None, session: Session, call: Call) -> Any:
         # The session may have closed while the call waited. Do not run the call then, because a
@@ -84,7 +92,16 @@ class BlockingCalls:
             self.long_responses.write(session, outcome) if isinstance(outcome, Listing) else outcome
         )
 
-    def _respond_late(self, result: Any, session: Session, call: Call, awaits_log: bool) -> None:
+    def _record_latency(self, call: Call, arrived_at: float) -> None:
+        writes = self.dispatcher.operations[call.operation].writes
+        histogram = self.counters.write_latency if writes else self.counters.read_latency
+        histogram.observe(self.scheduler.seconds() - arrived_at)
+
+    def _respond_late(
+        self, result: Any, session: Session, call: Call, awaits_log: bool, arrived_at: float | None
+    ) -> None:
+        if arrived_at is not None:
+            self._record_latency(call, arrived_at)
         session.input.unblock(Reason.CALL)
         if session.status.closed:
             return

@@ -26,6 +26,7 @@ from nuntwist.pipeline.batches import Batches
 from nuntwist.pipeline.blocking_calls import BlockingCalls
 from nuntwist.pipeline.dispatch import Dispatcher
 from nuntwist.pipeline.idempotency import IdempotencyTable
+from nuntwist.pipeline.latency import ReadTimer
 from nuntwist.pipeline.long_responses import LongResponses
 from nuntwist.pipeline.registry import Registry
 from nuntwist.pipeline.state_machine import StateMachine
@@ -39,7 +40,7 @@ from nuntwist.sessions.subscriptions import Subscriptions
 from nuntwist.watches.send_changes import ChangeSender
 
 _SAMPLED: Final = 128
-"""Latency is sampled: it is measured for one in this many reads from sockets."""
+"""``Counters.command_time`` is updated for one in this many reads from sockets."""
 
 
 class Pipeline:
@@ -50,6 +51,7 @@ class Pipeline:
     :param call_at_end: runs a function at the end of the reactor's iteration; see ``Scheduler``.
     :ivar validated: the names of the databases whose writes plugins validate; the empty name stands
         for all databases.
+    :ivar read_timer: measures the latency of reads.
     """
 
     def __init__(
@@ -118,6 +120,8 @@ class Pipeline:
         )
         self._add_dispatch(registry, clock)
         self._until_timed = 1
+        self.read_timer = ReadTimer(journal, counters, clock.seconds)
+        self._write_timer = batches.write_timer
         journal.oplog.progressed = self._log_progressed
 
     def _add_dispatch(self, registry: Registry, clock: IClock) -> None:
@@ -133,7 +137,7 @@ class Pipeline:
         )
         long_responses = LongResponses(self.scheduler, self.delivery, journal, self.node_state)
         self._blocking = BlockingCalls(
-            self.dispatcher, self.batches, long_responses, journal, self.scheduler
+            self.dispatcher, self.batches, long_responses, journal, self.scheduler, counters
         )
 
     def receive(
@@ -150,48 +154,58 @@ class Pipeline:
         (lines, plain) = chunk
         scheduler = self.scheduler
         account = session.identity.account
-        if account is None:
-            scheduler.trusted_at = scheduler.seconds()
-        elif not (is_admitted or account is scheduler.running):
+        if not (account is None or is_admitted or account is scheduler.running):
             if not scheduler.run_now(account, self.receive, session, chunk, True):
                 session.input.note_arrival(scheduler.seconds())
                 session.input.add(lines, plain)
                 self._postpone(session)
             return
-        started = scheduler.seconds() if self._until_timed <= 1 else None
+        now = scheduler.seconds()
+        if account is None:
+            scheduler.trusted_at = now
+        journal = self.journal
+        before = journal.index
         is_ready = session.input.may_run and not session.input.backlog
         # A single get or set runs even past the scheduler's deadline: queueing it would cost more.
-        if not (
+        if (
             is_ready
             and plain
             and len(lines) == 1
             and isinstance(lines, list)
             and fast_path.run(self, session, lines, 0, 1)
         ):
+            # This is `_count_requests`, inlined because a call would cost a single get 6 %.
+            if journal.index != before:
+                self._write_timer.count += 1
+                self._write_timer.arrivals += now
+            else:
+                self.read_timer.untimed += 1
+                if self.read_timer.untimed >= self.read_timer.interval:
+                    self.read_timer.sample(session, now)
+        else:
             # Set the deadline before the commands run, so that their time counts against it.
             scheduler.open_turn()
-            now = scheduler.seconds()
             session.input.note_arrival(now)
             if not is_ready or now > scheduler.deadline:
                 session.input.add(lines, plain)
                 self._postpone(session)
                 return
             self._run(session, lines, 0, plain)
-        if started is None:
-            self._until_timed -= 1
-        else:
-            self._time(session, started, len(lines))
+        self._until_timed -= 1
+        if not self._until_timed:
+            self._until_timed = _SAMPLED
+            self.counters.note_time((scheduler.seconds() - now) / len(lines))
         dirty = self.delivery.dirty
         if dirty:
-            journal = self.journal
             if scheduler.deadline is NO_TURN:
                 scheduler.open_turn()
             if not journal.batch or (len(dirty) >= self.limits.early_commit and journal.keeps_up):
                 self.batches.commit()
 
-    def time_next_read(self) -> None:
-        """Measure the latency of the next input, regardless of the sampling interval."""
+    def end_interval(self) -> None:
+        """Bring the sampled times up to date, and time the next input."""
         self._until_timed = 1
+        self.read_timer.end_interval()
 
     def _resume(self, session: Session) -> None:
         """Run a session's queued requests. When none are left, resume reading from its socket, or
@@ -237,10 +251,17 @@ class Pipeline:
             if stop > len(lines):
                 stop = len(lines)
             if isinstance(lines, list):
+                first = at
+                writes = 0
                 if plain:
+                    before = self.journal.index
                     at = fast_path.run(self, session, lines, at, stop)
+                    writes = self.journal.index - before
                 elif session.speaks_json:
                     at = fast_path_json.run(self, session, lines, at, stop)
+                    writes = at - first
+                if at > first:
+                    self._count_requests(session, at - first - writes, writes)
             # Run one call at a time between two checks of ``turn_is_over``, because a call that
             # lists keys can take milliseconds.
             if at < stop and session.output.room >= 0 and not session.input.waiting:
@@ -287,20 +308,25 @@ class Pipeline:
             self._blocking.run(session, call, operation)
         else:
             batches.respond(session, call, self.dispatcher.outcome(session, call))
+            if not operation.writes:
+                self._count_requests(session, 1, 0)
+            elif self.node_state.accepts_writes:
+                # Otherwise the write was refused at once, and has not waited for its batch.
+                self._count_requests(session, 0, 1)
         return True
 
-    def _time(self, session: Session, started: float, count: int) -> None:
-        """Record how long a group of commands took to run, and how long it takes until their
-        responses may be sent."""
-        self._until_timed = _SAMPLED
-        self.counters.note_time((self.scheduler.seconds() - started) / count)
-        # Do not record the latency of a command that blocks (as on password hashing), because it
-        # says nothing about the speed of this node.
-        if not session.input.waiting:
-            self.journal.when_visible(self.journal.index).addCallbacks(
-                lambda _: self.counters.latency.observe(self.scheduler.seconds() - started),
-                lambda _: None,
-            )
+    def _count_requests(self, session: Session, reads: int, writes: int) -> None:
+        """Add requests that a client's session has just run to the measurements of latency."""
+        arrived_at = session.input.arrived_at
+        if arrived_at is None:
+            return
+        if writes:
+            self._write_timer.count += writes
+            self._write_timer.arrivals += writes * arrived_at
+        if reads:
+            self.read_timer.untimed += reads
+            if self.read_timer.untimed >= self.read_timer.interval:
+                self.read_timer.sample(session, arrived_at)
 
     def _end_turn(self) -> bool:
         self._client_memory.reclaim()

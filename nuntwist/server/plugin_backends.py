@@ -297,3 +297,50 @@ class PluginOplog(_Backend, proxyForInterface(IOplog)):  # type: ignore[misc]  #
         return self.wait_for(
             "keep", lambda: self.original.keep(index, saved_as), ValueError, CorruptData
         )
+
+
+class TimedPluginOplog(PluginOplog):
+    """The log of a plugin that does its own flushing, which the node cannot see. Each wait for
+    ``durable`` to advance counts as a flush: it begins at an append, or at the end of the previous
+    wait if entries are left."""
+
+    def __init__(
+        self, original: IOplog, name: str, calls: PluginCalls, fatal: Callable[[str], object]
+    ) -> None:
+        super().__init__(original, name, calls, fatal)
+        self._progressed: Callable[[], None] = lambda: None
+        # When the current wait began, and the value of `durable` then; None if no entry waits.
+        self._wait: tuple[float, int] | None = None
+
+    @property
+    def progressed(self) -> Callable[[], None]:
+        return self._progressed
+
+    @progressed.setter
+    def progressed(self, function: Callable[[], None]) -> None:
+        self._progressed = function
+        self.original.progressed = self._on_progress
+
+    def _on_progress(self) -> None:
+        self._record_flush()
+        self._progressed()
+
+    def _change(self, method: str, *arguments: object, refusals: _Errors = ()) -> Any:
+        if method in ("cut", "replace"):
+            # These move `durable` without a flush of the entries that have waited.
+            self._wait = None
+        elif self._wait is None:
+            self._wait = self._calls.clock.seconds(), self.original.durable
+        result = super()._change(method, *arguments, refusals=refusals)
+        self._record_flush()
+        return result
+
+    def _record_flush(self) -> None:
+        if self._wait is None:
+            return
+        began, durable_before = self._wait
+        durable = self.original.durable
+        if durable > durable_before:
+            now = self._calls.clock.seconds()
+            self._calls.counters.flushes.observe(now - began)
+            self._wait = (now, durable) if durable < self.original.last.index else None

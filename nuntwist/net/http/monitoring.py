@@ -40,7 +40,7 @@ from twisted.web.server import NOT_DONE_YET, Request
 
 from nuntwist import __version__
 from nuntwist.base.addresses import in_short, is_loopback
-from nuntwist.base.metrics import BOUNDS, EVENTS, FunctionTotals
+from nuntwist.base.metrics import BOUNDS, EVENTS, Counters, FunctionTotals, Histogram
 from nuntwist.commit.replica_set import ReplicaSet
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.jobs.inspection import JobSummary
@@ -183,14 +183,7 @@ class Monitoring(Resource):
             "command",
             dict(sorted(commands.items())),
         )
-        latency = counters.latency
-        yield HistogramMetricFamily(
-            "nuntwist_command_latency_seconds",
-            "Time from reading commands to sending their responses, for one read in 128. Commands"
-            " that wait for something else, such as logins and backups, are left out.",
-            list(zip([*map(str, BOUNDS), "+Inf"], accumulate(latency.buckets), strict=True)),
-            latency.sum,
-        )
+        yield from _histograms(counters)
         tcp = len(self.lines.clients)
         websocket = len(self.frames.clients)
         http = max(0, counters.connections - tcp - websocket)
@@ -353,6 +346,28 @@ def merged_metrics(by_worker: Mapping[int, Iterable[Metric]]) -> bytes:
 
 def _role(view: ReplicaSetView) -> str | None:
     return next((replica.role for replica in view.replicas if replica.is_self), None)
+
+
+def _histograms(counters: Counters) -> Iterator[Metric]:
+    latency = HistogramMetricFamily(
+        "nuntwist_command_latency_seconds",
+        "Time from reading a request until its response may be sent. Each batch of writes is timed,"
+        " and a sample of the reads. Requests such as logins and backups are left out.",
+        labels=["kind"],
+    )
+    for kind, histogram in (("read", counters.read_latency), ("write", counters.write_latency)):
+        latency.add_metric([kind], _cumulative_buckets(histogram), histogram.sum)
+    yield latency
+    yield HistogramMetricFamily(
+        "nuntwist_log_flush_seconds",
+        "Duration of the flushes of this node's own log. The commits of an engine are left out.",
+        _cumulative_buckets(counters.flushes),
+        counters.flushes.sum,
+    )
+
+
+def _cumulative_buckets(histogram: Histogram) -> list[tuple[str, int]]:
+    return list(zip([*map(str, BOUNDS), "+Inf"], accumulate(histogram.buckets), strict=True))
 
 
 def _refusals(counts: Mapping[tuple[str, str, str, str], int]) -> Metric:

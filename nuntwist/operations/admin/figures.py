@@ -8,6 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from itertools import accumulate
+from operator import add
 from typing import Final, NamedTuple
 
 from nuntwist.base.clock import IClock
@@ -50,6 +51,7 @@ class Sampler:
 
     def sample(self) -> None:
         """Record the load since the previous call."""
+        self._pipeline.end_interval()
         before = self._last
         now = self._read()
         seconds = now.seconds - before.seconds
@@ -71,16 +73,15 @@ class Sampler:
             sessions=self._pipeline.counters.connections,
         )
         self._samples.append(sample)
-        # Latency is measured for only a sample of requests. Force a measurement, or a quiet node
-        # would report none for minutes.
-        self._pipeline.time_next_read()
 
     def _read(self) -> _Reading:
         counters = self._pipeline.counters
+        reads = counters.read_latency
+        writes = counters.write_latency
         return _Reading(
             self._pipeline.scheduler.seconds(),
             counters.sets + sum(counters.commands.get(name, 0) for name in _WRITES),
             counters.deliveries,
-            tuple(counters.latency.buckets),
-            counters.latency.sum,
+            tuple(map(add, reads.buckets, writes.buckets, strict=True)),
+            reads.sum + writes.sum,
         )

@@ -25,7 +25,8 @@ from nuntwist.database.database import SIGNED
 from nuntwist.database.queries.query import IndexQuery
 from nuntwist.errors import ALREADY_LOGGED, CommandError, Error, ErrorKind
 from nuntwist.operations.common import shown, standing_of
-from nuntwist.operations.refused import REFUSED
+from nuntwist.operations.plugins.commands import PLUGIN_OPERATION
+from nuntwist.operations.refused import PLUGIN_FAILED, REFUSED
 from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.protocol.calls.requests import Credentials, Write
 from nuntwist.protocol.calls.results import Refusal, RefusalList
@@ -37,8 +38,8 @@ MAX_REASON: Final = 500
 MAX_ROLES: Final = 10
 _LIMIT_KINDS: Final = (ErrorKind.RATE_LIMITED, ErrorKind.TOO_LARGE)
 _KINDS: Final = (ErrorKind.UNAUTHORIZED, ErrorKind.FORBIDDEN, *_LIMIT_KINDS)
-"""The kinds of error that are recorded as refusals. Errors from access rules, logins and function
-calls are recorded whatever their kind."""
+"""The kinds of error that are recorded as refusals. Errors from access rules, logins, plugins and
+function calls are recorded whatever their kind."""
 _REQUESTS: Final = {
     "use_db": "login",
     "query": "get",
@@ -92,8 +93,11 @@ class Refusals:
         is_login = call.operation in ("login", "use_db")
         is_refusal = is_login or error.details is not None or error.kind in _KINDS
         is_refusal |= call.operation == "call"
-        # The cause is never sent to a client, so even the admin finds it only here.
-        if not error.cause and (not is_refusal or error.retry or session.identity.admin):
+        by_plugin = error.code in (REFUSED, PLUGIN_FAILED)
+        # Plugins refuse the admin too. The cause is never sent to a client, so even the admin finds
+        # it only here.
+        is_always_listed = by_plugin or error.cause
+        if not is_always_listed and (not is_refusal or error.retry or session.identity.admin):
             return
         principal = session.identity.principal
         details = error.details or {}
@@ -124,6 +128,7 @@ class Refusals:
             reason=shown(reason, MAX_REASON),
             template=None if template is None else str(template),
             action=None if action is None else str(action),
+            by_plugin=by_plugin,
         )
         count, _ = self._latest.get(refusal, (0, 0.0))
         self._latest[refusal] = count + 1, self.clock.wall()
@@ -180,7 +185,10 @@ def _asked(session: Session, call: Call, error: Error) -> tuple[str, bytes | Non
     one."""
     request = _REQUESTS.get(call.operation, call.operation.replace("_", "-"))
     first = call.subject(error.index)
+    _, is_of_plugin, command = call.operation.partition(PLUGIN_OPERATION)
     match first:
+        case bytes() if is_of_plugin:
+            return command, first
         case Write():
             return first.kind, first.key
         case IndexQuery():

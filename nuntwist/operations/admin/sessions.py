@@ -71,6 +71,7 @@ def _matches(session: Session, wanted: SessionFilter) -> bool:
     return (
         not text
         or text in session.identity.peer
+        or text in session.identity.name.decode()
         or text in (session.identity.principal.name or "")
         or (database is not None and text in database.name.decode())
     )
@@ -86,6 +87,7 @@ def _report(session: Session, number: int, since: float, is_self: bool) -> Sessi
         names.append(shown(name if topic is None else topic.window.pattern))
     return SessionReport(
         id=number,
+        public_id=session.identity.name.decode() or None,
         address=session.identity.peer,
         since=since,
         dialect="json" if session.speaks_json else "classic",

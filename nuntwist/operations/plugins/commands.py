@@ -30,6 +30,8 @@ from nuntwist.protocol.classic.commands import plugin_command
 from nuntwist.protocol.jsonrpc.methods import plugin_method
 from nuntwist.sessions.session import Session
 
+PLUGIN_OPERATION: Final = "plugin "
+"""Precedes the name of a plugin's command in the names of its operations."""
 _NAME: Final = re.compile(r"[a-z][a-z0-9-]{0,63}")
 _ROUTES: Final = ("events", "hello", "key")
 """Names that plugins cannot use because REST and the TCP port reserve them."""
@@ -88,7 +90,7 @@ class PluginCommands:
                 raise StartError(f"{about} has a name that is taken.")
             if command.right not in ("r", "w", "i", "x"):
                 raise StartError(f"{about} needs one of the rights r, w, i and x.")
-            writing = f"plugin {name}"
+            writing = PLUGIN_OPERATION + name
             right = Action(command.right.encode())
             plain = f"reading {writing}" if right is Action.READ else writing
             run = partial(self._run, provider.name, command)

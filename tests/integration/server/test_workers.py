@@ -48,6 +48,10 @@ def test_a_standalone_node_with_a_worker_acts_as_one_node(start: Start, tmp_path
             metrics = response.read().decode()
         assert 'nuntwist_connections{transport="websocket",worker="1"} 1.0' in metrics
         assert 'nuntwist_connections{transport="tcp",worker="0"} 1.0' in metrics
+        assert 'command_latency_seconds_count{kind="write",worker="1"} 1.0' in metrics
+        assert 'command_latency_seconds_count{kind="write",worker="0"} 0.0' in metrics
+        assert 'nuntwist_log_flush_seconds_count{worker="0"} 0.0' not in metrics
+        assert 'nuntwist_log_flush_seconds_count{worker="0"}' in metrics
         # On a worker, operator commands also need an admin, and they act on the main process.
         assert b"error" in b"".join(page.ask("backup-begin"))
         page.ask(f"auth {USER} {PASSWORD}")

@@ -85,6 +85,7 @@ def test_every_metric_named_in_the_documentation_exists() -> None:
         "nuntwist_replication_lag_operations",
     }
     named = set(re.findall(r"\b(?:nuntwist|process)_[a-z_]+[a-z]\b", page))
+    named = {name.removesuffix("_bucket") for name in named}
     assert len(named) > 15
     of_workers = {sample.name for one in worker_metrics(True, 0) for sample in one.samples}
     of_host = {family.name for family in host_metrics("/", {})}
@@ -135,18 +136,16 @@ def test_metrics_track_commands_connections_and_watches() -> None:
     assert figures['nuntwist_connections{transport="websocket"}'] == 0
 
 
-def test_one_socket_read_in_128_is_sampled_for_command_latency() -> None:
+def test_the_latency_of_reads_and_of_writes_is_one_metric_with_a_label() -> None:
     node = MemoryNode()
-    node.admin("create-db d t").close()
-    line = node.tcp()
-    line.send("use-db d t")
-    name = "nuntwist_command_latency_seconds"
-    before = figures_of(node)[f"{name}_count"]
-    for _ in range(128 * 3):
-        line.send("set k 1")
+    node.node.counters.read_latency.observe(0.001, 5)
+    node.node.counters.write_latency.observe(0.03, 2)
     figures = figures_of(node)
-    assert figures[f"{name}_count"] == before + 3
-    assert figures[f'{name}_bucket{{le="0.0001"}}'] == figures[f'{name}_bucket{{le="+Inf"}}']
+    name = "nuntwist_command_latency_seconds"
+    assert figures[f'{name}_bucket{{kind="read",le="0.025"}}'] == 5
+    assert figures[f'{name}_bucket{{kind="write",le="0.025"}}'] == 0
+    assert figures[f'{name}_count{{kind="write"}}'] == 2
+    assert figures[f'{name}_sum{{kind="write"}}'] == 0.06
 
 
 def test_a_histogram_bucket_includes_its_upper_bound() -> None:

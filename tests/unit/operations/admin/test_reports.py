@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+from hashlib import sha256
 from typing import Any
 
 import pytest
 
 from nuntwist.operations.admin import figures, refusals
+from nuntwist.plugins import Command, CommandContext, ProposedWrite, Refused
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.json_node import kind
+from tests.support.memory_nodes.plugins import Commands, Validator, node_with, set_with
 from tests.support.memory_nodes.rules import QA, Site
 from tests.support.memory_sets.forwarding_set import at, formed, responses
 
@@ -62,6 +65,17 @@ def test_sessions_shows_the_user_and_the_watches_of_each_session(site: Site) -> 
     ann.call("watch", patterns=[f"questions/{n}" for n in range(5)])
     (one,) = site.admin.call("sessions", match="signed:ann")["sessions"]
     assert (one["watches"], len(one["watching"])) == (7, 3)
+
+
+def test_a_session_is_found_by_its_public_id(site: Site) -> None:
+    site.node.page("d", "t", session="another")
+    site.node.page("d", "t", session="the-secret-name")
+    public_id = sha256(b"the-secret-name").hexdigest()[:32]
+    (one,) = site.admin.call("sessions", match=public_id[:8])["sessions"]
+    assert one["public_id"] == public_id
+    assert site.admin.call("sessions", match="the-secret-name")["sessions"] == []
+    site.node.tcp()
+    assert site.admin.call("sessions")["sessions"][-1]["public_id"] is None
 
 
 def test_sessions_can_be_paged_through_with_a_cursor(site: Site) -> None:
@@ -184,6 +198,70 @@ def test_a_secondary_lists_the_refusal_of_a_write_that_it_has_forwarded() -> Non
         assert [(one["request"], one["key"]) for one in listed] == expected
 
 
+def refusals_at(node: MemoryNode, *fields: str) -> list[tuple[Any, ...]]:
+    listed = node.page("d", PASSWORD, user=USER).call("refusals")["refusals"]
+    return [tuple(one[name] for name in fields) for one in reversed(listed)]
+
+
+@pytest.mark.parametrize("why", ["invalid", "forbidden", "not_found", "conflict", "rate_limited"])
+def test_the_refusal_of_a_validator_is_listed_for_every_caller(why: Any) -> None:
+    def refuse(write: ProposedWrite) -> None:
+        raise Refused("not now", why)
+
+    node = node_with(Validator(refuse))
+    node.page("d").call("set", key="a", value=1)
+    node.tcp().ask("use-db d tok\nincrement b")
+    node.request(b"PUT", "1", b"/v1/db/d/keys/c", b"Authorization: Bearer tok")
+    node.page("d", PASSWORD, user=USER).call("set", key="e", value=1)
+    assert refusals_at(node, "standing", "request", "key") == [
+        ("token", "set", "a"),
+        ("token", "increment", "b"),
+        ("token", "set", "c"),
+        ("admin", "set", "e"),
+    ]
+    assert set(refusals_at(node, "kind", "reason", "by_plugin")) == {(why, "not now", True)}
+
+
+@pytest.mark.parametrize(
+    "validate",
+    [lambda write: 1 / 0, lambda write: False, lambda write: Refused("no", data={"kind": 1})],
+    ids=["exception", "result", "misuse"],
+)
+def test_a_write_that_a_failed_validator_has_refused_is_listed(validate: Any) -> None:
+    node = node_with(Validator(validate))
+    node.page("d").call("set", key="a", value=1)
+    ((key, by_plugin, reason),) = refusals_at(node, "key", "by_plugin", "reason")
+    assert (key, by_plugin) == ("a", True)
+    assert reason.startswith("the plugin validator has failed")
+
+
+@pytest.mark.parametrize("right", ["r", "w"])
+def test_the_refusal_of_a_command_is_listed_with_its_name_and_key(right: Any) -> None:
+    def refuse(context: CommandContext, key: str, value: Any) -> None:
+        raise Refused("no list")
+
+    node = node_with(Commands(Command("pop-last", refuse, right, "Refuses.")))
+    node.page("d").call("pop-last", key="a", value="SECRET")
+    node.tcp().ask("use-db d tok\npop-last b SECRET")
+    assert refusals_at(node, "request", "key", "reason") == [
+        ("pop-last", "a", "no list"),
+        ("pop-last", "b", "no list"),
+    ]
+
+
+def test_a_secondary_lists_what_a_validator_on_the_primary_has_refused() -> None:
+    nodes = set_with(lambda me: [Validator()])
+    me = nodes.secondaries()[0]
+    assert "that is bad" in responses(nodes, at(nodes, me, "use-db d tok"), "set x bad")
+    assert refusals_at(nodes.nodes[me], "key", "by_plugin") == [("x", True)]
+    assert refusals_at(nodes.nodes[nodes.primary()], "key") == []
+
+
+def test_a_refusal_by_the_rules_is_not_attributed_to_a_plugin(site: Site) -> None:
+    site.visitor("ann").call("get", key="votes/1/bob")
+    assert refused(site, "by_plugin") == [(False,)]
+
+
 def sample(node: MemoryNode) -> None:
     node.clock.advance(figures.SAMPLE_SECONDS)
     node.node.sampler.sample()
@@ -209,8 +287,8 @@ def test_figures_are_rates_over_the_time_of_a_sample(site: Site) -> None:
 
 def test_figures_show_the_latency_of_each_sample_and_forget_old_ones() -> None:
     node = MemoryNode()
-    for seconds in [0.001] * 90 + [0.04] * 10:
-        node.node.counters.latency.observe(seconds)
+    node.node.counters.read_latency.observe(0.001, 90)
+    node.node.counters.write_latency.observe(0.04, 10)
     sample(node)
     admin = node.page("$admin", PASSWORD, user=USER)
     (first,) = admin.call("figures")["samples"]
