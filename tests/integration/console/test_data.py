@@ -181,7 +181,7 @@ def test_a_right_to_left_override_is_shown_escaped_and_saved_unchanged(stored: S
     override = "\N{RIGHT-TO-LEFT OVERRIDE}"
     stored.client.set(f"a{override}nimda", [f"b{override}c"])
     page = stored.open("data")
-    expect(page.locator("tbody td")).to_have_text([r"a\u202enimda", r'["b\u202ec"]'])
+    expect(page.locator("tbody td")).to_have_text([r"a\u202enimda", r'["b\u202ec"]', "9 B"])
     keys(page).click()
     expect(page.get_by_text("It has no TTL now")).to_be_visible()
     save(page)
@@ -471,7 +471,7 @@ def test_the_editor_keeps_typed_text_when_the_connection_is_lost(
     expect(live.get_by_text("Events of that time are missing")).to_be_visible()
     expect(live.get_by_text("Listening")).to_be_visible()
     save(page)
-    expect(page.locator("tbody td")).to_have_text(["k", "2"])
+    expect(page.locator("tbody td")).to_have_text(["k", "2", "1 B"])
     expect(live.locator("tbody a")).to_have_text(["k"])
 
 
