@@ -103,6 +103,7 @@ NOT_ADMIN: Final = Error(ErrorKind.FORBIDDEN, b"Not auth")
 DENIED: Final = Error(ErrorKind.FORBIDDEN, b"permission denied", "denied")
 SECURE_KEY: Final = Error(ErrorKind.FORBIDDEN, b"permission denied", "secure_key")
 INTERNAL: Final = Error(ErrorKind.INTERNAL, b"internal error: see the log of the node")
+NOT_MET: Final = Error(ErrorKind.CONFLICT, b"the key does not meet the condition of the write")
 KEY_IS_PATTERN: Final = Error(
     ErrorKind.INVALID,
     b"`key` is a pattern, and no key has that name: use query, or remove_matching (removeMatching"
@@ -171,17 +172,20 @@ def shorten(text: bytes, longest: int = SHOWN) -> bytes:
     return text[:longest].decode("utf-8", "ignore").encode() + b"..."
 
 
-def not_met(key: bytes | None) -> Error:
-    """Return the error for a failed condition; ``key`` is None if the caller may not learn it."""
-    subject = b"a key" if key is None else b'the key "%b"' % shorten(key, MAX_SHOWN_KEY)
-    return Error(ErrorKind.CONFLICT, subject + b" does not meet the condition of the write")
+def not_met(key: bytes) -> Error:
+    """Return the error for a failed condition, for a client that has sent the key itself."""
+    text = b'the key "%b" does not meet the condition of the write' % shorten(key, MAX_SHOWN_KEY)
+    return Error(ErrorKind.CONFLICT, text)
 
 
 def naming_key(error: Error, key: bytes) -> Error:
-    """Add the key of a failed write to what the admin learns of an error. A request to retry stays
-    as it is, because a cause would turn it into a refusal."""
+    """Tell only the admin the key of a write that has failed in an application's code, which may
+    pass the message on. A request to retry stays as it is, because a cause would turn it into a
+    refusal."""
     if error.retry:
         return error
+    if error.message == not_met(key).message:
+        error = structs.replace(error, message=NOT_MET.message)
     name = b'key "%b"' % shorten(key, MAX_SHOWN_KEY)
     return structs.replace(error, cause=name + b": " + error.cause if error.cause else name)
 

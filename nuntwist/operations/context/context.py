@@ -19,7 +19,7 @@ from nuntwist.client.values.unset import encode_patch
 from nuntwist.database.jobs import Header, header_of
 from nuntwist.database.json_values import key_of, version_of
 from nuntwist.database.queries.query import Selection
-from nuntwist.errors import CommandError, Error, ErrorKind, UsageError, naming_key, not_met
+from nuntwist.errors import NOT_MET, CommandError, Error, ErrorKind, UsageError, naming_key
 from nuntwist.jobs import records
 from nuntwist.jobs.definitions import Job
 from nuntwist.operations import prefix_mistakes
@@ -334,18 +334,12 @@ class Context(ReadContext):
         of each key."""
         check_fields(described, options, "this write")
         if (must_exist := options.get("if_exists")) is not None and must_exist != self._exists(key):
-            raise self._not_met(key)
+            raise CommandError(NOT_MET)
         if "if_version" in options:
             is_stored = key not in self._staged.writes and self._exists(key)
             entry = self._database.find(key) if is_stored else None
             if entry is None or version_of(entry).decode() != options["if_version"]:
-                raise self._not_met(key)
-
-    def _not_met(self, key: bytes) -> CommandError:
-        """Return the error for a failed condition. The name of a key can be a secret of the
-        function, so only a caller who may read the key learns it."""
-        may_read = self._session.identity.policy.allows(Action.READ, key)
-        return CommandError(not_met(key if may_read else None))
+                raise CommandError(NOT_MET)
 
     def _set(
         self,

@@ -107,6 +107,29 @@ def test_a_route_that_passes_an_error_on_does_not_reveal_the_key() -> None:
     assert reported["message"] == 'NotFound: there is no such key (key "hidden")'
 
 
+def test_a_route_that_passes_a_failed_condition_on_does_not_reveal_the_key() -> None:
+    app = new_app()
+
+    @app.route("/set")
+    def replace(db: Database, request: Request) -> Response:
+        try:
+            db.set("hidden", 1, if_exists=True)
+        except client.Conflict as error:
+            return Response(json=[str(error), error.data])
+        return Response()
+
+    response = str(routes.Client(routes.start(app), "GET /set").wait())
+    assert "does not meet the condition" in response
+    assert "hidden" not in response
+
+
+def test_a_client_learns_which_of_its_own_keys_has_failed_a_condition() -> None:
+    site = site_with_functions(rules=RULES, code=CODE.format("get('a')"))
+    operations = [{"key": "first", "value": 1}, {"op": "check", "key": "lock", "if_exists": True}]
+    error = site.back_end.call("transaction", operations=operations)
+    assert error["message"] == 'the key "lock" does not meet the condition of the write'
+
+
 def test_the_key_reaches_the_application_process_and_returns() -> None:
     error = client.NotFound("there is no such key")
     error.add_note('key "hidden"')

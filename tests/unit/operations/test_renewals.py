@@ -14,7 +14,7 @@ from nuntwist.database import lifetimes
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.memory_client import MemoryDatabase
-from tests.support.memory_nodes.rules import Site, site_with_functions, token_of
+from tests.support.memory_nodes.rules import Site, site_with_functions
 from tests.support.memory_sets.all_roles import PRIMARY, READER, SECONDARY, AllRoles
 
 NAME = "s" * 32
@@ -31,9 +31,6 @@ call = "anyone"
 
 [functions.kick]
 call = "anyone"
-
-[functions.swap]
-call = "anyone"
 """
 CODE = """
 from nuntwist.app import App
@@ -47,10 +44,6 @@ def sit(context):
 @app.transaction
 def kick(context, key: str):
     context.remove(key)
-
-@app.transaction
-def swap(context, key: str):
-    context.set(key, 2, if_exists=True)
 """
 
 
@@ -327,22 +320,3 @@ def test_only_the_latest_disowned_keys_are_remembered(monkeypatch: pytest.Monkey
         page.call("set", key=key, value=1, ephemeral=True)
         page.call("remove", key=key)
     assert ["version" in renew(page, key, value=1) for key in "cba"] == [False, False, True]
-
-
-# -- the error of a condition ----------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("token", "key", "subject"),
-    [
-        ("t", "seats/1", 'the key "seats/1"'),
-        (token_of("ann"), "online/1", 'the key "online/1"'),
-        (token_of("ann"), "seats/1", "a key"),
-    ],
-    ids=["back end", "readable", "unreadable"],
-)
-def test_a_failed_condition_in_a_function_names_a_key_that_the_caller_may_read(
-    site: Site, token: str, key: str, subject: str
-) -> None:
-    error = site.node.page("d", token).call("call", name="swap", args={"key": key})
-    assert error["message"] == f"{subject} does not meet the condition of the write"
