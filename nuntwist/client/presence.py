@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Raw, json
 
@@ -17,6 +17,9 @@ from nuntwist.client.errors import TEMPORARY, Forbidden, NuntwistError
 from nuntwist.client.requests import PendingRequest, RequestKind, Requests, RequestState
 from nuntwist.client.values import MISSING, Body, decode_exactly, matches, merged
 from nuntwist.client.write_kinds import write_kind_of
+
+_KEYS_ELSEWHERE: Final = ""
+"""Stands, among the keys to renew, for all that the session has left at other nodes."""
 
 
 @dataclass(slots=True)
@@ -74,7 +77,8 @@ class EphemeralKeys:
         key = operation["key"]
         kind = write_kind_of(operation["op"])
         known = None if operation.get("if_exists") is False else self._owned.get(key)
-        is_lock = has_condition if known is None else known.is_lock
+        has_expired = known and known.until is not None and known.until <= self._seconds()
+        is_lock = has_condition if known is None or has_expired else known.is_lock
         if not operation.get("keep_ttl", not kind.replaces):
             self.forget(key)
         before = self._owned.get(key)
@@ -104,9 +108,9 @@ class EphemeralKeys:
         self._owned.pop(key, None)
         self._unrenewed.pop(key, None)
 
-    def needs_renewal(self, key: str) -> None:
-        """Mark a key that the node has named for renewal. It may be that of a function."""
-        self._unrenewed[key] = None
+    def needs_renewal(self) -> None:
+        """Record that keys still belong to another node. They may be those of a function."""
+        self._unrenewed[_KEYS_ELSEWHERE] = None
 
     def reconnected(self) -> None:
         """Mark all ephemeral keys for renewal, because the node may have removed them when the old
@@ -145,13 +149,24 @@ class EphemeralKeys:
         ]
         for key in list(self._unrenewed):
             own = self._owned.get(key)
-            if own is None or own.is_lock:
+            if key == _KEYS_ELSEWHERE:
+                del self._unrenewed[key]
+                self._requests.ask("renew", {}, self._moved)
+            elif own is None:
+                del self._unrenewed[key]
+            elif own.is_lock:
                 self._renew_lock(key, own)
             elif key not in written:
                 self._renew_key(key, own, retried)
 
-    def _renew_lock(self, key: str, own: _EphemeralKey | None) -> None:
-        """Renew a key only if it still exists."""
+    def _moved(self, outcome: Body | NuntwistError) -> None:
+        if isinstance(outcome, TEMPORARY):
+            self._refused[_KEYS_ELSEWHERE] = None
+        elif isinstance(outcome, Body) and outcome.more:
+            self.needs_renewal()
+
+    def _renew_lock(self, key: str, own: _EphemeralKey) -> None:
+        """Renew a key only if it still exists, and otherwise learn that it is lost."""
         del self._unrenewed[key]
         params = {"key": key, "ephemeral": True, "renew": True, "if_exists": True}
         self._requests.ask("set", params, partial(self._renewed, key, own, False))
@@ -180,7 +195,7 @@ class EphemeralKeys:
         self._requests.ask("set", params, partial(self._renewed, key, own, has_patch))
 
     def _renewed(
-        self, key: str, own: _EphemeralKey | None, has_patch: bool, outcome: Body | NuntwistError
+        self, key: str, own: _EphemeralKey, has_patch: bool, outcome: Body | NuntwistError
     ) -> None:
         if not isinstance(outcome, NuntwistError):
             return
@@ -189,7 +204,7 @@ class EphemeralKeys:
         elif has_patch:
             # The node may object only to a patch, so try again when the merges have their outcomes.
             self._unrenewed[key] = None
-        elif own is not None and self._owned.get(key) is own:
+        elif self._owned.get(key) is own:
             # The key has expired, or a write has removed or replaced it. A forbidden key is kept,
             # because the next login may bring the right back.
             may_return = isinstance(outcome, Forbidden) and not own.is_lock

@@ -139,7 +139,8 @@ const addressesOf = ({ url }) => {
   // connect to the root of the website.
   const isServed = /^http.*\/nuntwist\.js$/.test(`${SERVED_URL}`);
   const base = isServed ? SERVED_URL : globalThis.location?.href;
-  const nodes = [url ?? (isServed ? "." : "/")].flat();
+  const listed = typeof url === "string" ? url.split(/ *, */) : url;
+  const nodes = [listed ?? (isServed ? "." : "/")].flat();
   if (!nodes.length || nodes.some((node) => typeof node !== "string")) {
     throw invalid("url", "must be one or more strings");
   }

@@ -22,6 +22,8 @@ import { writeKindOf } from "./write_kinds.js";
 
 /** A renewal of an ephemeral key that failed is repeated after this time. */
 const RENEW_MS = 1000;
+/** Stands, among the keys to renew, for all that the session has left at other nodes. */
+const KEYS_ELSEWHERE = "";
 
 /** Whether an operation ends its key's TTL and ephemeral owner, unless it gives new ones.
  * @param {WriteParams} operation */
@@ -53,8 +55,9 @@ export class EphemeralKeys {
     for (const key of this.owned.keys()) this.#unrenewed.add(key);
   }
 
-  /** Renew a key as soon as possible. It may be that of a function. @param {string} key */
-  needsRenewal(key) {
+  /** Renew a key as soon as possible; by default all that still belong to another node, which may
+   * be those of a function. */
+  needsRenewal(key = KEYS_ELSEWHERE) {
     this.#unrenewed.add(key);
     this.#requests.send();
   }
@@ -116,7 +119,8 @@ export class EphemeralKeys {
       const { key, ephemeral, keep_ttl, ttl_ms, if_exists } = operation;
       const kind = writeKindOf(operation);
       const known = if_exists === false ? undefined : this.owned.get(key);
-      const isLock = known?.isLock ?? isConditional;
+      const hasExpired = known?.until && known.until <= this.#connection.clock.elapsed();
+      const isLock = known && !hasExpired ? known.isLock : isConditional;
       if (endsLifetime(operation)) this.#unrenewed.delete(key);
       const hasEnded = endsLifetime(operation) && this.owned.delete(key);
       // `claim` is not called for `update`, so it has not predicted this.
@@ -168,9 +172,19 @@ export class EphemeralKeys {
     );
     for (const key of this.#unrenewed) {
       const own = this.owned.get(key);
-      if (!own || own.isLock) this.#sendRenewal({ key, if_exists: true }, own);
+      if (key === KEYS_ELSEWHERE) this.#moveKeys();
+      else if (!own) this.#unrenewed.delete(key);
+      else if (own.isLock) this.#sendRenewal({ key, if_exists: true }, own);
       else if (!written.has(key)) this.#renewKey(key, own, retried);
     }
+  }
+
+  #moveKeys() {
+    this.#unrenewed.delete(KEYS_ELSEWHERE);
+    this.#connection.ask("renew", {}).then(
+      ({ more }) => more && this.needsRenewal(),
+      (error) => isTemporary(error) && setTimeout(() => this.needsRenewal(), RENEW_MS),
+    );
   }
 
   /** Renew a key, or create it again.
@@ -193,7 +207,7 @@ export class EphemeralKeys {
     this.#sendRenewal({ key, value, ttl_ms }, own, hasPatch);
   }
 
-  /** @param {WriteParams} params @param {OwnKey} [own]
+  /** @param {WriteParams} params @param {OwnKey} own
    * @param {boolean} [hasPatch] whether the value includes a merge that is still pending */
   #sendRenewal(params, own, hasPatch) {
     const { key } = params;
@@ -204,7 +218,7 @@ export class EphemeralKeys {
       } else if (hasPatch) {
         // The node may object only to a patch, so try again when the merges have their outcomes.
         this.needsRenewal(key);
-      } else if (own && this.owned.get(key) === own) {
+      } else if (this.owned.get(key) === own) {
         // The key has expired, or a write has removed or replaced it. A forbidden key is kept,
         // because the next login may bring the right back.
         if (own.isLock || error.kind !== "forbidden") this.forget(key);

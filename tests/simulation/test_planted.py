@@ -596,7 +596,7 @@ def bring_a_lost_lock_back(patch: Patch) -> None:
 
 def forget_to_renew_locks(patch: Patch) -> None:
     """Planted bug: the client leaves its lock at the node that it was connected to."""
-    patch.setattr(EphemeralKeys, "_renew_lock", lambda self, key, own: None)
+    patch.setattr(EphemeralKeys, "renew", lambda self: None)
 
 
 def pass_every_check(patch: Patch) -> None:

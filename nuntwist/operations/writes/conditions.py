@@ -8,7 +8,6 @@ from nuntwist.access.policy import Action
 from nuntwist.base.log_entry import IN_RESOLUTION, LogEntry
 from nuntwist.database import json_values
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.lifetimes import client_of
 from nuntwist.database.versions import ANY_VERSION, next_version, refuse_jump, version_of
 from nuntwist.errors import CommandError, ErrorKind, not_met
 from nuntwist.operations.writes.conventions import CONVENTIONS
@@ -47,15 +46,6 @@ def owns(author: Author, database: StoredDatabase, entry: LogEntry | None) -> bo
     # The owner id begins with the session name. All session names have the same length, so a prefix
     # match cannot confuse two sessions.
     return lifetime is not None and author.name != b"" and lifetime.owner.startswith(author.name)
-
-
-def is_own_key(author: Author, database: StoredDatabase, key: bytes) -> bool:
-    """Whether a key is an ephemeral key of the author's session and of the author's user. Unlike
-    :func:`owns`, this cannot be achieved by guessing the name of a session."""
-    lifetime = database.lifetimes.of(database.find(key))
-    if lifetime is None or not lifetime.owner:
-        return False
-    return client_of(lifetime.owner) == client_of(author.owner)
 
 
 def _is_met(author: Author, database: StoredDatabase, write: Write, old: LogEntry | None) -> bool:

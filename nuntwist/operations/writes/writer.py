@@ -75,7 +75,7 @@ from nuntwist.operations.writes.attachments import (
     merge_upload,
     resolve_upload,
 )
-from nuntwist.operations.writes.conditions import check_condition, is_own_key, owns
+from nuntwist.operations.writes.conditions import check_condition, owns
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.growth import GrowthLimit, cost_of, memory_after, memory_before
 from nuntwist.operations.writes.plan import NODE, Author, PlannedChange, ValidatorTime, WritePlan
@@ -354,9 +354,6 @@ class Writer:
         if write.source == "node" or type(write) is JobWrite:
             return True
         key = write.key
-        if write.renew and is_own_key(author, database, key):
-            # This changes no data, and the key may be one that only a function can write.
-            return True
         kind = KINDS[write.kind]
         conventions = CONVENTIONS[write.source]
         if len(key) > self.limits.key and isinstance(author.policy, VisitorPolicy):

@@ -113,6 +113,10 @@ def _removed(written: Written, *_: object) -> bytes:
     return b'{"version":%b,"removed":%b,"more":%b}' % (json.encode(written.version), count, more)
 
 
+def _renewed(written: Written, *_: object) -> bytes:
+    return b'{"more":%b}' % written.values[0].encode()
+
+
 def _written(written: Written, *_: object) -> bytes:
     value = b',"value":' + written.values[0].encode() if written.values else b""
     return b'{"version":%b%b}' % (json.encode(written.version), value)
@@ -356,6 +360,10 @@ METHODS: Final = {
     "lifetime": Method(
         KeyParams, _lifetime, "key", "expires ephemeral", "Returns when a key expires.",
         over_http=True,
+    ),
+    "renew": Method(
+        NoParams, lambda _: Call("renew", (), "json-renew", _renewed), "", "more",
+        "Moves up to 1,000 ephemeral keys of the session to this node.",
     ),
     "watch": Method(
         WatchParams, watch, "[patterns] [query] [call] [since] [digest]",

@@ -58,9 +58,9 @@ export type ConnectionEvents = {
      */
     onDisowned: (key: string) => void;
     /**
-     * An ephemeral key still belongs to another node.
+     * Ephemeral keys still belong to another node.
      */
-    onRenew: (key: string) => void;
+    onRenew: () => void;
     /**
      * A response that is not for `ask`.
      */

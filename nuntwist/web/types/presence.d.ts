@@ -24,8 +24,9 @@ export declare class EphemeralKeys {
     constructor(connection: ClientConnection, requests: Requests);
     /** Mark all ephemeral keys for renewal, because a reconnect or an outage may remove them. */
     reconnected(): void;
-    /** Renew a key as soon as possible. It may be that of a function. @param {string} key */
-    needsRenewal(key: string): void;
+    /** Renew a key as soon as possible; by default all that still belong to another node, which may
+     * be those of a function. */
+    needsRenewal(key?: string): void;
     /** Give up a key that a write has removed or replaced. @param {string} key */
     forget(key: string): void;
     /** Update the predicted set of ephemeral keys for a new write, and return whether the write

@@ -191,7 +191,7 @@ export interface Ended {
 }
 export interface NodeEvent {
     event: "granted" | "paused" | "resumed" | "token-expiring" | "receiving" | "disowned" | "renew";
-    /** A number of seconds, for `paused` and `token-expiring`; a key, for `disowned` and `renew`. */
+    /** A number of seconds, for `paused` and `token-expiring`; a key, for `disowned`. */
     text?: string;
 }
 /** The queue of requests has numeric ids, and `ask` has strings. */
@@ -234,6 +234,12 @@ export interface SocketMethods {
     set: {
         params: WriteParams;
         result: WriteResult;
+    };
+    renew: {
+        params: object;
+        result: {
+            more: boolean;
+        };
     };
     command: {
         params: {

@@ -207,11 +207,23 @@ def test_a_worker_skips_a_claimed_task_until_its_worker_dies(scene: Scene) -> No
     scene.run("worker.py", steps())
 
 
-def test_a_worker_releases_the_claim_of_a_failed_task(scene: Scene) -> None:
-    scene.db.set("tasks/1", {})
+def test_a_task_that_fails_does_not_block_the_next_one(scene: Scene) -> None:
+    scene.db.set_many({"tasks/1": {}, "tasks/2": {"text": "milk"}})
+    scene.run("worker.py", iter([]))
+    assert scene.db.query("*") == {"results/1": {"error": "KeyError('text')"}, "results/2": "MILK"}
+
+
+def test_a_worker_releases_the_claim_of_a_task_that_it_cannot_finish(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(db: MemoryDatabase, operations: list[Any]) -> None:
+        raise client.TooLarge("the memory of the node is full")
+
+    scene.db.set("tasks/1", {"text": "milk"})
+    monkeypatch.setattr(MemoryDatabase, "transaction", refuse)
 
     def steps() -> Iterator[None]:
-        scene.db.set("tasks/1", {"text": "milk"})
+        monkeypatch.delattr(MemoryDatabase, "transaction")
         yield
         assert scene.db.query("*") == {"results/1": "MILK"}
 

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from nuntwist.base.log_entry import ADMIN_ID, BEGIN_EPOCH
+from nuntwist.base.log_entry import ADMIN_ID, BEGIN_EPOCH, SET
 from nuntwist.client import Conflict
 from nuntwist.database import lifetimes
+from nuntwist.operations import presence
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.memory_client import MemoryDatabase
@@ -22,9 +23,7 @@ RULES = """
 [keys."online/{id}"]
 list = "anyone"
 write = "anyone"
-
-[keys."seats/{id}"]
-require = [{ on = ["create", "update", "delete"], if = "false", message = "never" }]
+require = [{ on = ["create", "update"], if = "new != 'forbidden'" }]
 
 [functions.sit]
 call = "anyone"
@@ -64,10 +63,10 @@ def renew(page: PageConnection, key: str, **params: Any) -> Any:
 
 def at_another_node(site: Site, user: str) -> PageConnection:
     """Log in so that the session's ephemeral keys belong to another node."""
-    presence = site.node.node.presence
-    address, presence._address = presence._address, b"other:3014"
+    part = site.node.node.presence
+    address, part._address = part._address, b"other:3014"
     page = site.visitor(user, session=NAME)
-    presence._address = address
+    part._address = address
     return page
 
 
@@ -134,9 +133,9 @@ def test_a_key_follows_its_client_to_another_node(setup: str, role: str) -> None
     written = ask(nodes, first, "set", key="lock", value=1, ephemeral=True)
     first.close()
     ask(nodes, second, "login", database="d", token="t", session=NAME)
-    assert events(second) == [("renew", "lock")]
+    assert events(second) == [("renew", "")]
     params = {"key": "lock", "ephemeral": True, "renew": True}
-    assert ask(nodes, second, "set", if_exists=True, **params) == written
+    assert ask(nodes, second, "renew") == {"more": False}
     nodes.run(20)
     assert ask(nodes, second, "get", key="lock") == {"value": 1, **written}
     nodes.admin(READER, "use-db d t", "remove lock")
@@ -146,7 +145,7 @@ def test_a_key_follows_its_client_to_another_node(setup: str, role: str) -> None
 
 
 @pytest.mark.parametrize("fault", ["a hung primary", "no majority"])
-def test_the_grace_period_begins_anew_after_a_failover(fault: str) -> None:
+def test_an_absent_owner_gets_time_for_its_back_off_after_a_failover(fault: str) -> None:
     nodes = AllRoles("majority", "secondary")
     nodes.admin(PRIMARY, "create-db d t")
     nodes.until(nodes.is_equal)
@@ -163,11 +162,25 @@ def test_the_grace_period_begins_anew_after_a_failover(fault: str) -> None:
         holder.close()
         for place in (PRIMARY, 3):
             nodes.nodes[place].crash()
-        nodes.run(20)
+        nodes.run(40)
         nodes.start(3)
     nodes.until(lambda: any(nodes.nodes[place].node.node_state.is_primary for place in (2, 3)))
     database = nodes.asked.catalogue.by_name[b"d"]
-    assert 4.5 < nodes.until(lambda: database.value(b"lock") is None) < 7
+    assert 19.5 < nodes.until(lambda: database.value(b"lock") is None) < 22
+
+
+@pytest.mark.parametrize("place", [PRIMARY, SECONDARY])
+def test_an_absent_owner_gets_time_for_its_back_off_after_a_restart(place: int) -> None:
+    nodes = AllRoles("majority", "primary")
+    nodes.admin(PRIMARY, "create-db d t")
+    nodes.until(nodes.is_equal)
+    holder = nodes.page(place)
+    ask(nodes, holder, "login", database="d", token="t", session=NAME)
+    ask(nodes, holder, "set", key="lock", value=1, ephemeral=True)
+    nodes.nodes[place].crash()
+    nodes.start(place)
+    database = nodes.nodes[3].node.catalogue.by_name[b"d"]
+    assert 19.5 < nodes.until(lambda: database.value(b"lock") is None) < 25
 
 
 def test_a_new_primary_ignores_the_end_of_a_session_that_was_decided_before_its_epoch() -> None:
@@ -203,36 +216,63 @@ def test_a_visitor_renews_a_key_that_only_a_function_may_write(site: Site) -> No
     at_another_node(site, "ann").call("call", name="sit")
     version = site.back_end.call("get", key="seats/1")["version"]
     page = site.visitor("ann", session=NAME)
-    assert events(page) == [("renew", "seats/1")]
-    assert renew(page, "seats/1", if_exists=True) == {"version": version}
+    assert events(page) == [("renew", "")]
+    assert page.call("renew") == {"more": False}
     site.node.clock.advance(30)
-    assert site.value("seats/1") == "taken"
+    assert site.back_end.call("get", key="seats/1") == {"value": "taken", "version": version}
     page.close()
     site.node.clock.advance(7)
     assert site.value("seats/1") is None
 
 
-def test_a_renewal_gives_no_right_to_write_the_key(site: Site) -> None:
+def test_the_name_of_a_hidden_key_is_not_revealed_when_it_is_removed(site: Site) -> None:
     page = site.visitor("ann", session=NAME)
     page.call("call", name="sit")
-    renew(page, "seats/1", value="forged", ttl_ms=1)
-    site.node.clock.advance(1)
-    assert site.value("seats/1") == "taken"
-    assert kind(renew(page, "seats/2", value="forged")) == "forbidden"
+    site.back_end.call("remove", key="seats/1")
+    assert events(page) == []
+
+
+def test_keys_move_in_batches_whatever_the_rate_and_keep_their_ttl(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(presence, "MAX_WRITES", 30)
+    first = at_another_node(site, "ann")
+    for number in range(50):
+        first.call("set", key=f"online/{number}", value=1, ephemeral=True, ttl_ms=60_000)
+    lifetime = first.call("lifetime", key="online/49")
+    page = site.visitor("ann", session=NAME)
+    assert kind(renew(page, "online/0", if_exists=True)) == "rate_limited"
+    assert [page.call("renew") for _ in range(2)] == [{"more": True}, {"more": False}]
+    site.node.clock.advance(30)
+    assert site.back_end.call("get", pattern="online/*", count=True)["count"] == 50
+    assert page.call("lifetime", key="online/49") == lifetime
+
+
+def test_a_key_that_was_overwritten_without_its_lifetime_does_not_move(site: Site) -> None:
+    at_another_node(site, "ann").call("call", name="sit")
+    node = site.node.node
+    node.state.change(node.catalogue.by_name[b"d"], SET, b"seats/1", b"1", 7)
+    page = site.visitor("ann", session=NAME)
+    assert page.call("renew") == {"more": False}
+    page.close()
+    site.node.clock.advance(30)
+    assert site.value("seats/1") == 1
 
 
 def test_another_user_with_the_same_session_name_learns_and_renews_nothing(site: Site) -> None:
     at_another_node(site, "ann").call("call", name="sit")
     stranger = site.visitor("eve", session=NAME)
     assert events(stranger) == []
-    assert kind(renew(stranger, "seats/1", if_exists=True)) == "forbidden"
+    stranger.call("renew")
+    site.node.clock.advance(30)
+    assert site.value("seats/1") is None
 
 
 def test_a_key_of_a_call_that_runs_after_the_reconnect_is_named_too(site: Site) -> None:
     late = at_another_node(site, "ann")
     page = site.visitor("ann", session=NAME)
     late.call("call", name="sit")
-    assert events(page) == [("renew", "seats/1")]
+    assert events(page) == [("renew", "")]
 
 
 def test_a_call_works_in_a_session_with_an_ephemeral_key(site: Site, db: MemoryDatabase) -> None:

@@ -120,7 +120,7 @@ test("a page that a full node keeps refusing waits up to a minute, and sends no 
 
 /** Begin an upload to the node `a`, which ignores chunks. If frozen, it ignores health checks too. */
 async function stalledUpload(t, isFrozen) {
-  const page = outage(t, blocked, { userAgent: "Chrome/140.0", url: ["http://b", "http://a"] });
+  const page = outage(t, blocked, { userAgent: "Chrome/140.0", url: "http://b, http://a" });
   globalThis.WebSocket = class {
     constructor() {
       queueMicrotask(() => this.onopen());

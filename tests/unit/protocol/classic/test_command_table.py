@@ -33,7 +33,7 @@ def test_every_row_has_an_operation_and_every_operation_a_row(
     of_json |= {"get_json"}
     of_json |= {"call", "functions", "function_errors", "jobs", "retry_job", "discard_job"}
     of_json |= {"schedule_job", "cancel_job", "read_call", "watch_call", "upload", "file_url"}
-    of_json |= {"cancel_upload"}
+    of_json |= {"cancel_upload", "renew"}
     unlisted = {INVALID, "write_secure", "end_owner", *of_json}
     assert set(operations) - unlisted == {command.operation for command in TABLE}
 
