@@ -199,6 +199,23 @@ def test_a_new_primary_ignores_the_end_of_a_session_that_was_decided_before_its_
     assert database.value(b"lock") == b"1"
 
 
+def test_a_primary_removes_no_key_while_its_commits_stall_or_right_afterwards() -> None:
+    nodes = AllRoles("majority", "secondary")
+    nodes.admin(PRIMARY, "create-db d t")
+    nodes.until(nodes.is_equal)
+    holder, other = nodes.page(), nodes.page(PRIMARY)
+    ask(nodes, holder, "login", database="d", token="t", session=NAME)
+    ask(nodes, holder, "set", key="lock", value=1, ephemeral=True)
+    ask(nodes, other, "login", database="d", token="t")
+    nodes.nodes[PRIMARY].flush_hangs = True
+    other.call("set", key="other", value=1)
+    holder.close()
+    nodes.run(8)
+    nodes.nodes[PRIMARY].flush_hangs = False
+    database = nodes.asked.catalogue.by_name[b"d"]
+    assert 3.5 < nodes.until(lambda: database.value(b"lock") is None) < 7
+
+
 def test_a_barrier_does_not_prolong_the_grace_period(site: Site) -> None:
     page = site.visitor("ann", session=NAME)
     page.call("set", key="online/1", value=1, ephemeral=True)
@@ -229,6 +246,15 @@ def test_the_name_of_a_hidden_key_is_not_revealed_when_it_is_removed(site: Site)
     page = site.visitor("ann", session=NAME)
     page.call("call", name="sit")
     site.back_end.call("remove", key="seats/1")
+    assert events(page) == []
+
+
+def test_a_key_is_removed_while_the_rules_of_its_owner_wait_for_the_key_index() -> None:
+    site = Site('[keys."online/{id}"]\nread = "exists members/*"\nwrite = "anyone"')
+    page = site.visitor("ann", session=NAME)
+    page.call("set", key="online/1", value=1, ephemeral=True)
+    site.node.node.catalogue.by_name[b"d"].key_index.discard()
+    assert "version" in site.back_end.call("remove", key="online/1")
     assert events(page) == []
 
 
