@@ -13,9 +13,11 @@ from nuntwist.client import Conflict
 from nuntwist.database import lifetimes
 from nuntwist.operations import presence
 from nuntwist.testing import MemoryNode, PageConnection
+from tests.support.memory_nodes import restarts
 from tests.support.memory_nodes.json_node import kind
 from tests.support.memory_nodes.memory_client import MemoryDatabase
 from tests.support.memory_nodes.rules import Site, site_with_functions
+from tests.support.memory_nodes.simulated_files import SimulatedFiles
 from tests.support.memory_sets.all_roles import PRIMARY, READER, SECONDARY, AllRoles
 
 NAME = "s" * 32
@@ -181,6 +183,34 @@ def test_an_absent_owner_gets_time_for_its_back_off_after_a_restart(place: int) 
     nodes.start(place)
     database = nodes.nodes[3].node.catalogue.by_name[b"d"]
     assert 19.5 < nodes.until(lambda: database.value(b"lock") is None) < 25
+
+
+def test_a_restarted_node_without_any_write_removes_the_keys_of_an_absent_owner() -> None:
+    files = SimulatedFiles()
+    node = restarts.start(files)
+    node.admin("create-db d t")
+    node.page("d", "t", session=NAME).call("set", key="lock", value=1, ephemeral=True)
+    node = restarts.start(restarts.killed(files))
+    database = node.node.catalogue.by_name[b"d"]
+    node.clock.advance(19)
+    assert database.value(b"lock") == b"1"
+    node.clock.advance(3)
+    assert database.value(b"lock") is None
+
+
+def test_an_absent_owner_gets_time_for_its_back_off_after_a_stall() -> None:
+    nodes = AllRoles("majority", "primary")
+    nodes.admin(PRIMARY, "create-db d t")
+    holder = nodes.page()
+    ask(nodes, holder, "login", database="d", token="t", session=NAME)
+    ask(nodes, holder, "set", key="lock", value=1, ephemeral=True)
+    nodes.nodes[PRIMARY].flush_hangs = True
+    holder.call("set", key="other", value=1)
+    holder.close()
+    nodes.run(8)
+    nodes.nodes[PRIMARY].flush_hangs = False
+    database = nodes.asked.catalogue.by_name[b"d"]
+    assert 18.5 < nodes.until(lambda: database.value(b"lock") is None) < 22
 
 
 def test_a_new_primary_ignores_the_end_of_a_session_that_was_decided_before_its_epoch() -> None:
