@@ -260,6 +260,17 @@ test("an update that returns nothing changes nothing", async () => {
 
 // -- ephemeral keys ------------------------------------------------------------------------------
 
+/** End the first socket's session unnoticed by its client, and wait until its keys have expired. */
+const expire = async (other, keys) => {
+  const views = keys.map((key) => follow(other, key));
+  await until(() => views.every((view) => view.state !== undefined));
+  const { onclose } = sockets[0];
+  sockets[0].onclose = null;
+  sockets[0].close(1000);
+  await until(() => views.every((view) => view.state === undefined));
+  sockets[0].onclose = onclose;
+};
+
 test("an ephemeral key is restored after a reconnect with its last value", async () => {
   const db = open(), other = open(), keys = ["back/nested", "back/adopted"];
   await db.set(keys[0], { at: { x: 1, y: 2 }, typing: true, list: [1] }, { ephemeral: true });
@@ -267,7 +278,7 @@ test("an ephemeral key is restored after a reconnect with its last value", async
   await other.set(keys[1], { name: "Ann" });
   await db.merge(keys[1], { here: true }, { ephemeral: true });
   const before = await Promise.all(keys.map((key) => db.get(key)));
-  await other.transaction(keys.map((key) => ({ op: "remove", key })));
+  await expire(other, keys);
   sockets[0].cut();
   await online(db);
   equal(await Promise.all(keys.map((key) => db.get(key))), before);
@@ -276,7 +287,7 @@ test("an ephemeral key is restored after a reconnect with its last value", async
 test("an ephemeral key is restored although its first renewals fail", async () => {
   const db = open(), other = open(), refusals = [unavailable(true), unavailable()];
   await db.set("patient", "Ann", { ephemeral: true });
-  await other.remove("patient");
+  await expire(other, ["patient"]);
   const seen = follow(other, "patient");
   intercept = ({ params }) => params.renew && refusals.shift();
   sockets[0].cut();

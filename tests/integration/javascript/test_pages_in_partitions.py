@@ -52,10 +52,10 @@ def test_clients_disconnect_from_a_partitioned_secondary(nodes: Nodes, page: Any
     page.evaluate(CONNECT, ["one", urls(nodes, secondary)[:1]])
     page.wait_for_function("all.title === 'old' && one.title === 'old'")
     nodes.switch.isolate(secondary)
-    # Remove the ephemeral key by hand, instead of waiting 15 s for the primary to remove it.
-    admin = nodes.admin(primary, "use-db d t", "set title new", "remove online/one")
+    admin = nodes.admin(primary, "use-db d t", "set title new")
     page.wait_for_function("all.title === 'new' && one.status === 'offline'")
     assert page.evaluate("[all.status, one.title]") == ["online", "old"]
+    wait_until(lambda: admin.ask("get online/one")[0] != b"value true\n", "the key's expiry", 40)
     nodes.heal()
     page.wait_for_function("one.title === 'new' && one.status === 'online'")
     wait_until(lambda: admin.ask("get online/one")[0] == b"value true\n", "the ephemeral key")

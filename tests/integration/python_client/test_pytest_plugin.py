@@ -33,7 +33,7 @@ def test_it(nuntwist_db, number):
     ours = {name.split(".")[1] for name in sys.modules if name.startswith("nuntwist.")}
     assert ours == {"base", "client", "local_password", "pytest_plugin"}
     shared = {name for name in sys.modules if "nuntwist.base." in name}
-    assert shared == {"nuntwist.base.text", "nuntwist.base.tls"}
+    assert shared == {"nuntwist.base.addresses", "nuntwist.base.text", "nuntwist.base.tls"}
     assert "twisted" not in sys.modules
     with open("urls", "a") as urls:
         print(nuntwist_db.url, file=urls)
