@@ -661,7 +661,11 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
     (revive_the_lease, LACKS, plan("restore-voter")),
     (ignore_the_position, "sees other values", PAGES),
     (compare_no_epochs, WRONG_PICTURE, plan("depose", base="pages-primary")),
-    (run_writes_in_any_order, "out of order", replace(PAGES_DEPOSED, pages=10, writers=0)),
+    (
+        run_writes_in_any_order,
+        "out of order",
+        replace(PAGES_DEPOSED, pages=10, writers=0, rest=30.0),
+    ),
     (send_a_page_twice, WRONG_PICTURE, PAGES),
     (show_all_keys, "sees other values", PAGES),
     (split_a_transaction, "a part of a transaction", PAGES),

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.many_cases
 
 Patch = pytest.MonkeyPatch
 QUIET = replace(PLANS["rules"], faults=("drop",), seconds=4.0, writers=0, query_readers=0)
-DEPOSED = replace(QUIET, faults=("depose",), in_turn=True, seconds=10.0, rest=10.0)
+DEPOSED = replace(QUIET, faults=("depose",), in_turn=True, seconds=10.0, rest=30.0)
 
 
 def test_a_run_with_rules_exercises_counts_secrets_and_refusals() -> None:
