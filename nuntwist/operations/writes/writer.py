@@ -288,13 +288,8 @@ class Writer:
         held = None if old is None else old[VALUE]
         if kind.compute is None and (old is None or not kind.replaces):
             return None
-        # Merges and increments take time in proportion to the old values, so limit their total
-        # size.
-        plan.read += 0 if kind.replaces else len(held or b"")
-        if plan.read > self.limits.max_message_bytes:
-            raise CommandError(
-                b"the values to merge into are too long", ErrorKind.TOO_LARGE, limit="NUN_MAX_LINE"
-            )
+        if held and not kind.replaces:
+            self._count_old_value(plan, held)
         value = None if kind.compute is None else kind.compute(held, write)
         rule = plan.key_rules.get(key)
         if rule is not None and held and isinstance(write, UploadMerge):
@@ -330,6 +325,15 @@ class Writer:
         lifetime = self._lifetime(author, database, write, old)
         plan.changes[key] = PlannedChange(key, old, value, version, lifetime, write)
         return None
+
+    def _count_old_value(self, plan: WritePlan, held: bytes) -> None:
+        """Limit the total size of the old values that the merges and increments of a request read,
+        because they take time in proportion to it."""
+        plan.read += len(held)
+        if plan.read > self.limits.max_message_bytes:
+            raise CommandError(
+                b"the values to merge into are too long", ErrorKind.TOO_LARGE, limit="NUN_MAX_LINE"
+            )
 
     def write_unchecked(
         self, database: StoredDatabase, key: bytes, value: bytes | None, version: int = -1
