@@ -25,6 +25,7 @@ from nuntwist.client import asyncio as for_asyncio
 from nuntwist.client import connection as client_connection
 from nuntwist.client import connector
 from nuntwist.client import twisted as for_twisted
+from nuntwist.client.websocket import ClientWebSocket
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.harness import PASSWORD, USER, Process, wait_until, with_limits
 from tests.support.processes.tunnels import Tunnels
@@ -197,12 +198,9 @@ async def test_long_responses_arrive_compressed(
     adapter: Any, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sizes: list[int] = []
-    is_twisted = adapter is for_twisted
-    kind: Any = (for_twisted if is_twisted else for_asyncio)._WebSocket
-    name = "dataReceived" if is_twisted else "data_received"
-    original = getattr(kind, name)
+    original = ClientWebSocket.receive
 
-    def counted(socket: object, data: bytes) -> None:
+    def counted(socket: ClientWebSocket, data: bytes) -> None:
         sizes.append(len(data))
         original(socket, data)
 
@@ -212,7 +210,7 @@ async def test_long_responses_arrive_compressed(
         assert await done(db.get("long")) == "x" * 100_000
         await done(db.close())
 
-    monkeypatch.setattr(kind, name, counted)
+    monkeypatch.setattr(ClientWebSocket, "receive", counted)
     await run(adapter, scenario)
     assert 0 < sum(sizes) < 10_000
 

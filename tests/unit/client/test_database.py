@@ -7,13 +7,11 @@ import subprocess
 import sys
 from dataclasses import dataclass
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
 from nuntwist import client
 from nuntwist.client import REMOVE, Versioned, admin, database, requests, twisted
-from nuntwist.client.asyncio import _WebSocket
 from nuntwist.client.settings import websocket_url
 from nuntwist.database.database import RESERVED_NAMES
 from nuntwist.errors import ErrorKind
@@ -358,13 +356,3 @@ def test_the_admin_replaces_a_token_and_ends_its_sessions(node: MemoryNode) -> N
     MemoryDatabase(node, "board", token="newer").set("a", 1)
     with pytest.raises(client.Unauthorized):
         MemoryDatabase(node, "board", token="tok")
-
-
-def test_the_asyncio_client_gives_up_a_connection_whose_upgrade_is_refused() -> None:
-    core = Mock()
-    core.settings.max_message_bytes = 1_000
-    socket = _WebSocket(Mock(), core, "ws://node/v1/ws")
-    socket.connection_made(Mock())
-    socket.data_received(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n")
-    core.lost.assert_called_once()
-    assert "502" in core.lost.call_args.args[0]

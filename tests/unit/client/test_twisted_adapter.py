@@ -11,7 +11,8 @@ from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.base import ReactorBase
 from twisted.internet.defer import CancelledError
 from twisted.internet.endpoints import TCP4ClientEndpoint
-from twisted.internet.testing import MemoryReactorClock
+from twisted.internet.testing import MemoryReactorClock, StringTransport
+from twisted.logger import capturedLogs
 
 from nuntwist.client import twisted as for_twisted
 from nuntwist.client.health import SLOW_OPEN_SECONDS
@@ -68,3 +69,16 @@ def test_the_addresses_of_a_name_are_shuffled_within_the_preferred_family() -> N
         reactor.pump([0.4, 0.4])
         orders.add(tuple(host for host, *_ in reactor.tcpClients))
     assert orders == {("fd00::1", "fd00::2", "10.0.0.1"), ("fd00::2", "fd00::1", "10.0.0.1")}
+
+
+def test_an_attempt_logs_nothing_and_needs_no_tcp_options(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(for_twisted, "ShuffledEndpoint", TCP4ClientEndpoint)
+    reactor = MemoryReactorClock()
+    transport = StringTransport()
+    with capturedLogs() as events:
+        for_twisted.new_connection(ConnectionSettings("http://db:1", "board"), reactor).start()
+        _, _, factory, *_ = reactor.tcpClients[0]
+        factory.doStart()
+        factory.buildProtocol(None).makeConnection(transport)
+    assert transport.value().startswith(b"GET /v1/ws?database=board HTTP/1.1\r\n")
+    assert list(events) == []
