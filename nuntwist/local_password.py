@@ -8,14 +8,14 @@ imports nothing of the server.
 from __future__ import annotations
 
 import os
-import secrets
-import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
+lazy import secrets
+lazy import tempfile
 
 from nuntwist.base.text import NotText, decode_text
 

@@ -28,7 +28,7 @@ from nuntwist.cli.python_client import (
 from nuntwist.cli.text_input import read_line
 from nuntwist.cli.usage import Seconds
 from nuntwist.errors import counted
-from nuntwist.links.status import MAX_SKEW
+lazy from nuntwist.links.status import MAX_SKEW
 
 POLL_SECONDS: Final = 0.2
 """The interval at which ``link add`` checks whether the link has connected."""
