@@ -24,8 +24,8 @@ const equal = (actual, expected) => {
 };
 
 /** The simulated network of the clients that `open` creates. `isDown` makes their new connections
- * fail, and `keys` lists the keys that the node has sent to them. */
-const net = { isDown: false, keys: [], sockets: [] };
+ * fail, `keys` lists the keys that the node has sent to them, and `requests` what they have sent. */
+const net = { isDown: false, keys: [], sockets: [], requests: [] };
 globalThis.WebSocket = class extends WebSocket {
   constructor(address) {
     const isWriter = address.includes("localhost");
@@ -36,21 +36,27 @@ globalThis.WebSocket = class extends WebSocket {
       net.keys.push(...(JSON.parse(event.data).params?.changes ?? []).map(({ key }) => key));
     });
   }
+
+  send(text) {
+    if (net.sockets.includes(this)) net.requests.push(JSON.parse(text));
+    super.send(text);
+  }
 };
 const goOnline = () => {
   Object.assign(net, { isDown: false, keys: [] });
   dispatchEvent(new Event("online"));
 };
 
-/** Observes writes to IndexedDB. `written` lists the keys that the cache has stored, and a test can
- * replace `isFull` to make a write fail with a quota error. */
-const disk = { written: [], isFull: () => false };
+/** Observes writes to IndexedDB. `written` lists the keys that the cache has stored, and `heads` the
+ * watches. A test can replace `isFull` to make a write fail with a quota error. */
+const disk = { written: [], heads: [], isFull: () => false };
 const { put } = IDBObjectStore.prototype;
 IDBObjectStore.prototype.put = function (value, key) {
   if (this.name === "rows" && Array.isArray(key)) {
     if (disk.isFull(key[1])) throw new DOMException("the disk is full", "QuotaExceededError");
     disk.written.push(key[1]);
   }
+  if (this.name === "heads") disk.heads.push(JSON.parse(value.id)[1]);
   return put.call(this, value, key);
 };
 const warnings = [];
@@ -378,6 +384,88 @@ test("limit: the least recently used watch is evicted", async () => {
   await visit(["lru/*"]);
   await until(() => warnings.length);
   equal(await names(), ["lru/a", "lru/c", "lru/d"]);
+});
+
+/** Move the clock past the interval at which a page checks its quiet watches. */
+const idle = () => {
+  const { now } = Date;
+  Date.now = () => now() + 31_000;
+};
+
+/** Change a watched key, and wait until all that this has made due is stored. */
+const saveChange = async (key, value) => {
+  await writer.set(key, value);
+  await untilStored(key, { [key]: value });
+};
+
+test("the cached watches of a list share their requests, and most of them resume", async () => {
+  const keys = Array.from({ length: 100 }, (_, index) => `list/${index}`);
+  await setAll(Object.fromEntries(keys.map((key) => [key, 0])));
+  const db = open();
+  await until(() => db.status === "online");
+  const load = async (db) => {
+    Object.assign(net, { keys: [], requests: [] });
+    const all = keys.map((key) => follow(db, key));
+    await until(() => all.every(({ isLive }) => isLive));
+    const count = net.requests.filter(({ method }) => method === "watch").length;
+    if (count > 11) throw new Error(`${count} requests`);
+    return all;
+  };
+  const first = await load(db);
+  // Each of these keys is stored at a log position of its own.
+  for (const key of keys.slice(0, 20)) await writer.set(key, 1);
+  await untilStored("list/19", { "list/19": 1 });
+  for (const { stop } of first) stop();
+  await db.get("none");
+  await writer.transaction([{ op: "remove", key: "list/15" }, { op: "remove", key: "list/90" }]);
+  const second = await load(db);
+  const expected = keys.map((_, index) => ([15, 90].includes(index) ? null : Number(index < 20)));
+  equal(second.map(({ state }) => state), expected);
+  equal(net.keys.filter((key) => keys.indexOf(key) >= 20), ["list/90"]);
+});
+
+test("an idle page saves only what has changed, until a position is far behind", async () => {
+  await setAll({ "idle/quiet": 0, "idle/busy": 0 });
+  const db = open();
+  for (const key of ["idle/quiet", "idle/busy"]) follow(db, key);
+  await saveChange("idle/busy", 1);
+  await untilStored("idle/quiet", { "idle/quiet": 0 });
+  disk.heads = [];
+  idle();
+  await saveChange("idle/busy", 2);
+  equal(disk.heads, ["idle/busy"]);
+  await Promise.all(Array.from({ length: 11 }, (_, batch) =>
+    setAll(Object.fromEntries(Array.from({ length: 1000 }, (_, key) => [`idle/other/${key}`, batch])))));
+  idle();
+  await saveChange("idle/busy", 3);
+  equal(disk.heads.filter((name) => name === "idle/quiet"), ["idle/quiet"]);
+});
+
+test("a quiet watch that could not resume after a reconnect is saved at the new position", async () => {
+  await setAll({ "anew/quiet": 0 });
+  follow(open(), "anew/quiet");
+  await untilStored("anew/quiet", { "anew/quiet": 0 });
+  const { send } = WebSocket.prototype;
+  WebSocket.prototype.send = function (text) {
+    send.call(this, text.replace(/"since":"[^"]*"/, '"since":""'));
+  };
+  disk.heads = [];
+  net.sockets.at(-1).close();
+  await until(() => disk.heads.includes("anew/quiet"));
+});
+
+test("limit: a quiet watch that is open in another tab is not the first to be evicted", async () => {
+  const text = "x".repeat(28_000);
+  await setAll({ "quiet/a": text, "quiet/b": text, "quiet/c": text, "quiet/d": text });
+  const db = open();
+  follow(db, "quiet/a");
+  follow(db, "quiet/tick");
+  await untilStored("quiet/a", { "quiet/a": text });
+  for (const name of ["quiet/b", "quiet/c"]) await visit([name]);
+  idle();
+  await saveChange("quiet/tick", 1);
+  await visit(["quiet/d"]);
+  equal(Object.keys(await stored()), ["quiet/a", "quiet/c", "quiet/d", "quiet/tick"]);
 });
 
 test("a full disk evicts old watches, and never leaves a change partly stored", async () => {

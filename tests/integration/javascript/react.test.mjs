@@ -95,6 +95,26 @@ test("a pattern stays current in StrictMode, and its watch ends with the compone
   assert.equal(db.watches.open, 0);
 });
 
+test("the hooks of 1,000 rows share their requests in StrictMode", async (t) => {
+  const db = open(t);
+  await db.get("none");
+  const { mock } = t.mock.method(WebSocket.prototype, "send");
+  const countOf = (method) =>
+    mock.calls.filter(({ arguments: [text] }) => JSON.parse(text).method === method).length;
+  const loaded = new Set();
+  function Row({ id }) {
+    if (!useWatch(db, `many/${id}`).loading) loaded.add(id);
+    return null;
+  }
+  const rows = Array.from({ length: 1000 }, (_, id) => createElement(Row, { id, key: id }));
+  const root = createRoot(document.createElement("div"));
+  root.render(createElement(StrictMode, null, rows));
+  await until(() => loaded.size === 1000);
+  root.unmount();
+  await db.get("none");
+  assert.deepEqual([countOf("watch"), countOf("unwatch")], [10, 10]);
+});
+
 test("equal options keep the watch, and different options restart it", async (t) => {
   const db = open(t);
   await Promise.all([1, 2, 3].map((votes) => db.set(`top/${votes}`, { votes })));

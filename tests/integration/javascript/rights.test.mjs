@@ -55,6 +55,17 @@ for (const isOffline of [false, true]) {
   });
 }
 
+test("a forbidden key and an invalid one do not refuse the other rows of a list", async (t) => {
+  const { db } = await scene(t);
+  const keys = Array.from({ length: 1000 }, (_, index) => `rows/${index}`);
+  Object.assign(keys, { 150: "secret", 750: "rows/*/wrong" });
+  const loaded = new Set();
+  const errors = {};
+  for (const key of keys) db.watch(key, () => loaded.add(key), ({ kind }) => (errors[key] = kind));
+  await db.get("rows/0");
+  assert.deepEqual([loaded.size, errors], [998, { secret: "forbidden", "rows/*/wrong": "invalid" }]);
+});
+
 test("a page that leaves a room gets the error", async (t) => {
   const { db, room, member, watch } = await scene(t);
   await db.set(member, true);

@@ -20,6 +20,8 @@ anonymous = "600/hour"
 write = "{user}"
 [keys."messages/{room}/{id}"]
 list = "exists members/{room}/{me}"
+[keys."rows/{id}"]
+read = "anyone"
 [keys."notes/{id}"]
 list = "anyone"
 write = "anyone"

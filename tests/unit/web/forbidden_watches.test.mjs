@@ -82,8 +82,8 @@ test("on `granted` it need not wait for all writes, and is not retried after the
 test("`granted` restarts each refused watch, and reports no refusal twice", async (t) => {
   const { node, db, events, onError, watch, methods } = await room(t);
   watch();
-  db.watch("secret", ignore, onError);
-  db.watch("wrong", ignore, onError);
+  db.watch("secret/*", ignore, onError);
+  db.watch("wrong/*", ignore, onError);
   for (const kind of ["forbidden", "forbidden", "invalid"]) await node.refuse(kind);
   node.requests = [];
   await node.grant();

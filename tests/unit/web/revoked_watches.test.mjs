@@ -89,7 +89,7 @@ test("a live query is revoked while it waits for other watches to resume", async
 
 test("a listener is not held back with a watch of the same key", async (t) => {
   const { node, db } = await online(t);
-  db.watch("abandoned", () => {})();
+  db.watch("abandoned/*", () => {})();
   db.watch("typing", () => {});
   await settle();
   const isRequested = () => node.requests.some(({ params }) => params.patterns?.[0] === "typing");

@@ -92,7 +92,9 @@ export class ScriptedNode {
   }
 
   /** Respond to the oldest request, which is a `watch`. A live query lists all the values. */
-  load(values = {}, result = {}) {
+  async load(values = {}, result = {}) {
+    // The watch of a single key is requested in a microtask.
+    if (!this.requests.length) await Promise.resolve();
     const { query } = this.requests[0].params;
     const window = query && JSON.stringify(query);
     this.chunk(values, window && [{ id: window, keys: Object.keys(values) }]);
