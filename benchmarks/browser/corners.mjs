@@ -1,5 +1,5 @@
 // Runs one scenario of the group `js-corners` in Node.js, and prints the milliseconds of CPU time
-// that it took. The arguments are the URL of the client's module, the node's URL, a database, its
+// that it took, or what its comment says. The arguments are the URL of the client's module, the node's URL, a database, its
 // token, the scenario and its size.
 import process from "node:process";
 
@@ -63,7 +63,26 @@ async function timeOfStep(step) {
   return (await cpuTimeOf(() => repeat(1 + MERGES))) / MERGES;
 }
 
+/** Make a scenario in which each row of a list watches its key, until all watches end. It returns
+ * the number of requests with a method. */
+const requestsOfList = (method) => async (db, count) => {
+  let requests = 0;
+  const { send } = WebSocket.prototype;
+  WebSocket.prototype.send = function (text) {
+    if (JSON.parse(text).method === method) requests++;
+    send.call(this, text);
+  };
+  const stops = range(count).map((index) => db.watch(`list/${index}`, readRows));
+  await db.get("none");
+  for (const stop of stops) stop();
+  await db.get("none");
+  return requests;
+};
+
 const SCENARIOS = {
+  watch: requestsOfList("watch"),
+  unwatch: requestsOfList("unwatch"),
+
   rows: setsUnder(readRows),
   pending: setsUnder(readPending),
   query: setsUnder(readPending, { options: { order_by: "rank", last: 50 } }),

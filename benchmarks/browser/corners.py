@@ -1,7 +1,8 @@
-"""Measures the CPU time of the JavaScript client in bursts of writes, and with a large value.
+"""Measures the CPU time of the JavaScript client in bursts of writes and with a large value, and
+what a page with many watches costs.
 
-The figures include only the processes of Chromium or of Node.js, and not the node. Each has a
-baseline from the same run, or else the client and the node of an earlier revision.
+Unless its title names the node, a time includes only the processes of Chromium or of Node.js. The
+baseline is from the same run, or else the client and the node of an earlier revision.
 """
 
 from __future__ import annotations
@@ -14,17 +15,22 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from playwright.sync_api import Browser
+from playwright.sync_api import Browser, CDPSession
 
 from benchmarks.browser import application
 from benchmarks.harness.bench import Bench, alternate
 from benchmarks.harness.figures import ENOUGH_ROUNDS, Row, Side
 from benchmarks.harness.servers import DATABASE, PATIENCE, TOKEN, Node, ServerError
+from nuntwist.client import connect
 
 BURST = 1_000
 LARGE_BURST = 4_000
 SINGLE_SETS = 100
 VALUE_BYTES = 1_000_000
+LIST_ROWS = 1_000
+LISTS_PER_ROUND = 3
+"""The kernel counts the node's CPU time in steps of 10 ms, so a round needs several lists."""
+IDLE_WATCHES = 999
 WATCHES = {
     "rows": "a watch of a pattern",
     "pending": "a watch that also reads the pending keys",
@@ -45,6 +51,23 @@ WRITE = """async ({ bursts, size }) => {
     // The outbox releases its Web Lock when it has deleted its last record.
     await navigator.locks.request(`nuntwist ${db.id}`, () => {});
   }
+}"""
+WATCH_ROWS = """async (count) => {
+  const load = (key) => new Promise((resolve, reject) => db.watch(key, resolve, reject));
+  await Promise.all(Array.from({ length: count }, (_, index) => load(`list/${index}`)));
+  await load("tick");
+}"""
+IDLE = """async () => {
+  // Skip the 30 s after which the cache checks its watches. Any log position then starts the check.
+  const { now } = Date;
+  Date.now = () => now() + 31_000;
+  await db.increment("tick");
+  // The cache pauses between two saves. A transaction then waits for all earlier ones.
+  await new Promise((resolve) => setTimeout(resolve, 200));
+  const { name } = (await indexedDB.databases()).find(({ name }) => name.includes("cache"));
+  const { target } = await new Promise((resolve) => (indexedDB.open(name).onsuccess = resolve));
+  await new Promise((resolve) => (target.result.transaction("heads").oncomplete = resolve));
+  target.result.close();
 }"""
 
 
@@ -75,20 +98,44 @@ class Writer:
     def write(self, bursts: int, size: int) -> float:
         """Set ``size`` keys in parallel, repeatedly. Return the browser's CPU time for one burst,
         in milliseconds."""
-        before = self._cpu_seconds()
-        self._page.evaluate(WRITE, {"bursts": bursts, "size": size})
-        after = self._cpu_seconds()
-        seconds = sum(total - before.get(process, 0.0) for process, total in after.items())
-        return 1000 * seconds / bursts
+        write = partial(self._page.evaluate, WRITE, {"bursts": bursts, "size": size})
+        return _browser_milliseconds(self._devtools, write) / bursts
 
-    def _cpu_seconds(self) -> dict[int, float]:
-        """Return the CPU time of each process, because IndexedDB runs outside that of the page."""
-        processes = self._devtools.send("SystemInfo.getProcessInfo")["processInfo"]
+
+class IdlePage:
+    """A page in Chromium with ``persist``, whose watches of single keys see no changes.
+
+    :param opened: receives the page, and closes it.
+    """
+
+    def __init__(self, browser: Browser, node: Node, watches: int, opened: ExitStack) -> None:
+        self._devtools = browser.new_browser_cdp_session()
+        self._page = opened.enter_context(application.new_visitor(browser))
+        self._page.goto(f"{node.http_url}/nuntwist.d.ts")
+        settings = {"database": DATABASE.decode(), "token": TOKEN.decode(), "persist": True}
+        self._page.evaluate(CONNECT, settings)
+        self._page.evaluate(WATCH_ROWS, watches)
+        self.idle()
+
+    def idle(self) -> float:
+        """Let 30 s pass on the page's clock, and return the browser's CPU time in milliseconds."""
+        return _browser_milliseconds(self._devtools, partial(self._page.evaluate, IDLE))
+
+
+def _browser_milliseconds(devtools: CDPSession, action: Callable[[], object]) -> float:
+    """Return the CPU time of all processes, because IndexedDB runs outside that of the page."""
+
+    def cpu_seconds() -> dict[int, float]:
+        processes = devtools.send("SystemInfo.getProcessInfo")["processInfo"]
         return {process["id"]: process["cpuTime"] for process in processes}
+
+    before = cpu_seconds()
+    action()
+    return 1000 * sum(total - before.get(process, 0.0) for process, total in cpu_seconds().items())
 
 
 def in_node_js(revision: Revision, scenario: str, size: int) -> float:
-    """Run a scenario of ``corners.mjs`` in a new process, and return its milliseconds.
+    """Run a scenario of ``corners.mjs`` in a new process, and return its figure.
 
     :raise ServerError: Node.js is missing, or the scenario has failed.
     """
@@ -113,6 +160,11 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         for scenario in WATCHES:
             yield from _watch_rows(bench, revisions, scenario)
         yield _merge_row(bench, revisions)
+        for _, node in revisions:
+            with connect(node.http_url, DATABASE.decode(), token=TOKEN.decode()) as db:
+                db.set_many({f"list/{index}": {"rank": index} for index in range(LIST_ROWS)})
+        yield from _list_rows(bench, revisions)
+        yield _idle_row(bench, revisions)
 
 
 def _sides(bench: Bench, turns: Sequence[Callable[[], float]]) -> list[Side]:
@@ -147,6 +199,34 @@ def _watch_rows(bench: Bench, revisions: Sequence[Revision], scenario: str) -> I
     yield Row(f"js-corners-{scenario}", title, "µs", large, small)
     if theirs:
         yield Row(f"js-corners-{scenario}-earlier", "  beside the revision", "µs", large, *theirs)
+
+
+def _list_rows(bench: Bench, revisions: Sequence[Revision]) -> Iterator[Row]:
+    bench.say("js-corners: a watch in each row of a list")
+    for method, verb in (("watch", "start"), ("unwatch", "stop")):
+        counts = [Side([in_node_js(revision, method, LIST_ROWS)]) for revision in revisions]
+        title = f"Requests to {verb} {LIST_ROWS:,} watches of single keys"
+        yield Row(f"js-corners-{method}-requests", title, "", *counts)
+
+    def node_milliseconds(revision: Revision) -> float:
+        before = revision.node.cpu()
+        for _ in range(LISTS_PER_ROUND):
+            in_node_js(revision, "watch", LIST_ROWS)
+        return 1000 * (revision.node.cpu() - before) / LISTS_PER_ROUND
+
+    times = _sides(bench, [partial(node_milliseconds, revision) for revision in revisions])
+    yield Row("js-corners-list-node", "  the node's CPU time for both, with a login", "ms", *times)
+
+
+def _idle_row(bench: Bench, revisions: Sequence[Revision]) -> Row:
+    bench.say("js-corners: an idle page with persist")
+    title = f"30 s of an idle page with persist and {IDLE_WATCHES} watches"
+    with application.running_browser() as browser, ExitStack() as opened:
+        pages = [IdlePage(browser, node, IDLE_WATCHES, opened) for _, node in revisions]
+        if len(revisions) == 1:
+            pages.append(IdlePage(browser, revisions[0].node, 1, opened))
+            title += ", beside one watch"
+        return Row("js-corners-idle", title, "ms", *_sides(bench, [page.idle for page in pages]))
 
 
 def _merge_row(bench: Bench, revisions: Sequence[Revision]) -> Row:

@@ -64,6 +64,8 @@ TARGETS = {
     "js-corners-pending": Target(Reach.TIMES, 1.5),
     "js-corners-query": Target(Reach.TIMES, 1.5),
     "js-corners-key": Target(Reach.TIMES, 1.5),
+    "js-corners-watch-requests": Target(Reach.AT_MOST, 30),
+    "js-corners-unwatch-requests": Target(Reach.AT_MOST, 30),
     "corners-queries-client": LINEAR,
     "corners-queries-node": LINEAR,
     "corners-queue": LINEAR,

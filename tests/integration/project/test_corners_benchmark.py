@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from benchmarks.browser.corners import WATCHES, Revision, Writer, in_node_js
+from benchmarks.browser.corners import WATCHES, IdlePage, Revision, Writer, in_node_js
 from benchmarks.harness.bench import QUICK, Bench
 from benchmarks.harness.servers import Node, ServerError
 from tests.support.browsers.browser import browser as browser  # a fixture
@@ -31,10 +31,15 @@ def test_a_burst_in_chromium_is_measured(browser: Any, node: Node) -> None:
         assert Writer(browser, node, has_outbox=True, opened=opened).write(1, 500) > 0
 
 
+def test_an_idle_page_is_measured(browser: Any, node: Node) -> None:
+    with ExitStack() as opened:
+        assert IdlePage(browser, node, watches=10, opened=opened).idle() > 0
+
+
 @pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
 def test_each_scenario_in_node_js_is_measured(node: Node) -> None:
     revision = Revision(ROOT, node)
-    for scenario in (*WATCHES, "merge", "parse"):
+    for scenario in (*WATCHES, "merge", "parse", "watch", "unwatch"):
         assert in_node_js(revision, scenario, 1000) > 0
     with pytest.raises(ServerError, match="the scenario unknown has failed"):
         in_node_js(revision, "unknown", 1000)
