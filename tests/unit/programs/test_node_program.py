@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -36,6 +37,24 @@ def test_the_tuning_lasts_until_the_node_has_closed(tmp_path: Path, seconds: int
     limited = ["time_limit.start", "time_limit.stop"] if seconds else []
     calls = [name for name, _, _ in service.setup.mock_calls]
     assert calls == ["fast_loop.install", *limited, "fast_loop.uninstall"]
+
+
+def test_a_thread_soon_gets_the_gil_from_a_busy_reactor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in (
+        "tune_heap",
+        "faulthandler",
+        "resolve_in_own_threads",
+        "end_forks_with_their_parent",
+    ):
+        monkeypatch.setattr(node_program, name, Mock())
+    before = sys.getswitchinterval()
+    try:
+        ProcessTuning(fake_service(tmp_path)).prepare(Mock())
+        assert sys.getswitchinterval() == pytest.approx(0.0001)
+    finally:
+        sys.setswitchinterval(before)
 
 
 def test_two_signals_stop_the_reactor_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
