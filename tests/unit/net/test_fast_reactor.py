@@ -1,6 +1,7 @@
-"""A burst of thousands of ready sockets is read over several reactor iterations.
+"""The iteration of the reactor: its calls at the end, and bursts of thousands of ready sockets.
 
-Connections from other nodes, and sockets that become ready later, do not wait for the whole burst.
+A burst is read over several iterations. Connections from other nodes, and sockets that become ready
+later, do not wait for the whole burst.
 """
 
 from __future__ import annotations
@@ -20,6 +21,65 @@ from nuntwist.testing import HeapClock
 PEER, LATECOMER = 5_000, 5_001
 
 
+class IdleReactor:
+    """A reactor without sockets, whose ``steps`` record the timeout of each poll."""
+
+    def __init__(self) -> None:
+        self.steps: list[object] = []
+        self._selectables: dict[int, object] = {}
+        self._poller = SimpleNamespace(poll=lambda timeout, _: self.steps.append(timeout) or [])
+        self.clock = HeapClock()
+        self.loop = FastLoop(self, self.clock)
+
+    def doIteration(self, delay: float | None) -> None:
+        self.steps.append("Twisted's iteration")
+
+    def schedule(self, step: str) -> None:
+        self.loop.call_at_end(partial(self.steps.append, step))
+
+
+def test_queued_work_runs_one_slice_between_two_polls_which_do_not_wait() -> None:
+    reactor = IdleReactor()
+    reactor.loop.install()
+    reactor.schedule("first slice")
+    reactor.loop.call_at_end(partial(reactor.schedule, "second slice"))
+    for _ in range(3):
+        reactor.clock.advance(0)
+        reactor.doIteration(5.0)
+    assert reactor.steps == [0.0, "first slice", 0.0, "second slice", 5.0]
+
+
+def test_a_call_that_raises_does_not_lose_the_later_ones() -> None:
+    reactor = IdleReactor()
+    reactor.loop.install()
+    reactor.loop.call_at_end(Mock(side_effect=MemoryError))
+    reactor.schedule("commit")
+    with pytest.raises(MemoryError):
+        reactor.doIteration(5.0)
+    reactor.doIteration(5.0)
+    assert reactor.steps == [0.0, 0.0, "commit"]
+
+
+def test_calls_run_from_timers_before_the_installation_and_after_it() -> None:
+    reactor = IdleReactor()
+    reactor.schedule("before")
+    reactor.loop.install()
+    reactor.schedule("left over")
+    reactor.loop.uninstall()
+    reactor.schedule("after")
+    reactor.clock.advance(0)
+    assert reactor.steps == ["before", "left over", "after"]
+
+
+def test_calls_run_from_timers_if_other_code_has_replaced_the_iteration() -> None:
+    reactor = IdleReactor()
+    vars(reactor)["doIteration"] = Mock()
+    reactor.loop.install()
+    reactor.schedule("commit")
+    reactor.clock.advance(0)
+    assert reactor.steps == ["commit"]
+
+
 def test_a_client_is_read_before_a_burst_of_resets_is_cleaned_up() -> None:
     steps: list[str] = []
     ready = dict.fromkeys(range(40), fast_reactor._RESET) | {LATECOMER: 1}
@@ -33,8 +93,6 @@ def test_a_client_is_read_before_a_burst_of_resets_is_cleaned_up() -> None:
         _selectables=transports,
         _poller=SimpleNamespace(poll=lambda *_: list(ready.items())),
         _disconnectSelectable=lambda *_: steps.append("closed"),
-        threadCallQueue=[],
-        running=True,
     )
     clock = HeapClock()
     FastLoop(reactor, clock).install()
@@ -65,8 +123,6 @@ def test_a_burst_delays_neither_peers_nor_timers_nor_later_clients(
     reactor = SimpleNamespace(
         _selectables={one: transport(one) for one in [*ready, LATECOMER]},
         _poller=SimpleNamespace(poll=lambda *_: list(ready.items())),
-        threadCallQueue=[],
-        running=True,
     )
     FastLoop(reactor, HeapClock()).install()
     reactor.doIteration(0.0)
