@@ -15,6 +15,7 @@ from nuntwist.net import websocket
 from nuntwist.net.http import classic_commands, router
 from nuntwist.sessions import subscriptions
 from nuntwist.testing import Connection, MemoryNode, client_frame
+from tests.support.memory_nodes.busy_node import call, send
 
 MS = 0.001
 LONGEST = Limits().turn_seconds + 4.1 * MS
@@ -244,3 +245,17 @@ def test_removing_many_watches_is_split_into_turns(busy: Busy, closes: bool) -> 
     assert other.ask("set 7 x") == "ok \n"
     assert not busy.node.node.catalogue.by_name[b"d"].watchers
     assert busy.node.node.pipeline.subscriptions.total == 0
+
+
+@pytest.mark.parametrize(
+    ("method", "params"),
+    [("login", {"database": "d", "token": "t"}), ("watch", {"patterns": ["a"]})],
+)
+def test_a_blocking_call_that_need_not_wait_queues_no_task(method: str, params: Any) -> None:
+    node = MemoryNode()
+    node.admin("create-db d t").close()
+    page = node.page()
+    call(page, "login", database="d", token="t")
+    send(page, method, **params)
+    assert node.node.pipeline.scheduler.waiting_requests == 0
+    assert "result" in page.messages()[-1]
