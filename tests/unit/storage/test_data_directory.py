@@ -215,3 +215,19 @@ def test_the_spare_file_frees_enough_blocks_for_xfs_to_create_a_file(tmp_path: P
         with files.spare_space():
             assert not (tmp_path / "spare").exists()
         assert (tmp_path / "spare").stat().st_size == 1 << 20
+
+
+def test_an_overwritten_file_is_open_until_it_is_removed_or_the_directory_unlocked(
+    tmp_path: Path,
+) -> None:
+    files = DiskFiles(str(tmp_path))
+    descriptors = len(os.listdir("/dev/fd"))
+    files.overwrite("a", b"first")
+    files.overwrite("a", b"2nd")
+    assert (tmp_path / "a").read_bytes() == b"2ndst"
+    assert len(os.listdir("/dev/fd")) == descriptors + 1
+    files.remove("a")
+    files.overwrite("a", b"new")
+    files.unlock()
+    assert (tmp_path / "a").read_bytes() == b"new"
+    assert len(os.listdir("/dev/fd")) == descriptors
