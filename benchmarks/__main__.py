@@ -46,6 +46,7 @@ from benchmarks.single_node import (
     million,
     processor,
     s3,
+    single_requests,
     snapshots,
     throughput,
 )
@@ -58,6 +59,7 @@ from benchmarks.web_pages import (
     files,
     hostile,
     json_dialect,
+    last_watcher,
     paging,
     query_functions,
     range_reads,
@@ -86,6 +88,7 @@ def sections(selected: set[str]) -> list[Section]:
         Section("Growth", {"growth"}, growth.run, runs=1, takes_revision=True),
         Section("Rules", {"rules"}, rules.run, runs=1),
         Section("CPU time", {"processor"}, processor.run, runs=3, takes_revision=True),
+        Section("Requests", {"requests"}, single_requests.run, runs=3, takes_revision=True),
         Section("Hostile clients", {"hostile"}, hostile.run),
         Section("Attacks", {"attacks"}, lambda bench: chain(*attacks.parts(bench)), runs=1),
         Section("Linked sites", {"links"}, links.run, runs=1),
@@ -97,6 +100,7 @@ def sections(selected: set[str]) -> list[Section]:
             "Fan-out of a pattern", {"patterns"}, json_dialect.run_fan_out, takes_revision=True
         ),
         Section("Delivery", {"delivery"}, delivery.run, runs=3, takes_revision=True),
+        Section("One change", {"last-watcher"}, last_watcher.run, runs=3, takes_revision=True),
         Section("A million keys", million.GROUPS, partial(million.run, groups=selected), runs=3),
         Section("Durability", {"durability"}, durability.run, runs=1),
         Section("Waits in flushes", {"flushes"}, flushes.run, runs=1, takes_revision=True),

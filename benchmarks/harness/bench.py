@@ -8,6 +8,7 @@ import copy
 import itertools
 import math
 import statistics
+import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -19,7 +20,7 @@ from benchmarks.harness.etcd import EtcdServer
 from benchmarks.harness.figures import Side
 from benchmarks.harness.load import Engine
 from benchmarks.harness.servers import Node, Process, RedisServer
-from tests.support.processes.launcher import own_cores
+from tests.support.processes.launcher import own_cores, pin
 
 type Player = tuple[Process, Callable[[], float]]
 """A server, and a function that takes one measurement of that server and returns the result."""
@@ -200,6 +201,17 @@ class Bench:
         with contextlib.ExitStack() as end:
             end.callback(redis.remove)
             yield redis
+
+    @contextlib.contextmanager
+    def competitor(self) -> Iterator[None]:
+        """Run a process that computes without a pause on the servers' core."""
+        with subprocess.Popen(["sh", "-c", "while :; do :; done"]) as process:
+            try:
+                if self._core is not None:
+                    pin(process.pid, {self._core})
+                yield
+            finally:
+                process.kill()
 
     def fresh_directory(self) -> Path:
         """Return a new path for the data of a server. It is removed at the end of the run."""

@@ -77,11 +77,12 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
 def _take_turn(measured: _Workload, workloads: list[_Workload]) -> None:
     # A node may have to wait for its next turn for longer than it waits for a pong.
     for workload in workloads:
-        workload.send_pongs()
+        send_pongs(workload.server, workload.watchers)
     measured.measure()
 
 
-def _watch(server: Node | RedisServer, number: int) -> socket.socket:
+def watch(server: Node | RedisServer, number: int) -> socket.socket:
+    """Connect a watcher of the pattern ``fan/*``. On a node, it is the visitor ``number``."""
     if isinstance(server, Node):
         watcher = rules.visitor(server, number)
         json_dialect.call(watcher, json_dialect.framed("watch", patterns=["fan/*"]))
@@ -93,7 +94,7 @@ def _watch(server: Node | RedisServer, number: int) -> socket.socket:
     return watcher
 
 
-def _drain(server: Node | RedisServer, watcher: socket.socket) -> bytes:
+def drain(server: Node | RedisServer, watcher: socket.socket) -> bytes:
     """Return what has arrived, without waiting, and confirm it as a browser does."""
     with suppress(BlockingIOError):
         if isinstance(server, Node):
@@ -104,6 +105,15 @@ def _drain(server: Node | RedisServer, watcher: socket.socket) -> bytes:
     return b""
 
 
+def send_pongs(server: Node | RedisServer, watchers: list[socket.socket]) -> None:
+    """Keep watchers connected, since they ignore the periodic pings."""
+    if isinstance(server, Node):
+        for watcher in watchers:
+            watcher.sendall(PONG)
+        # Reading the pongs must not delay the next measurement.
+        until_idle(server)
+
+
 class _Workload:
     """The clients of one server, and their figures for each round."""
 
@@ -112,13 +122,13 @@ class _Workload:
     ) -> None:
         self.figures: dict[str, list[float]] = defaultdict(list)
         self._bench = bench
-        self._server = server
+        self.server = server
         # Both servers get their writes at the same random times.
         self._random = random.Random(1)
-        self._watchers = [opened.enter_context(_watch(server, number)) for number in range(count)]
+        self.watchers = [opened.enter_context(watch(server, number)) for number in range(count)]
         step = count // TIMED_WATCHERS
-        self._timed = self._watchers[step // 2 :: step]
-        self._untimed = deque(set(self._watchers) - set(self._timed))
+        self._timed = self.watchers[step // 2 :: step]
+        self._untimed = deque(set(self.watchers) - set(self._timed))
         self._writer, other = opened.enter_context(closing_all(server.connect(2)))
         self._bulk = Channel(other, sets_in_order(server.dialect, BULK_DEPTH, 0, BULK_KEYS))
         single_write = once(server.dialect.set(b"bystander", b"1"))
@@ -127,15 +137,6 @@ class _Workload:
         fill = Channel(other, self._bulk.ring, limit=BULK_KEYS // BULK_DEPTH)
         bench.engine.drive([fill], PATIENCE)
 
-    def send_pongs(self) -> None:
-        """Keep the watchers connected, since they ignore the periodic pings."""
-        if isinstance(self._server, Node):
-            for watcher in self._watchers:
-                watcher.sendall(PONG)
-            # Two nodes that read their pongs together would compete for their core. A node that
-            # notices this pauses longer between its deliveries for the next two seconds.
-            until_idle(self._server)
-
     def measure(self) -> None:
         """Add one round to ``figures``."""
         waits = self._during_deliveries(self._bystander, BYSTANDER_INTERVAL).times
@@ -143,9 +144,9 @@ class _Workload:
         self.figures["bystander-p95"].append(1000 * percentile(waits, 0.95))
 
         start = time.monotonic()
-        cpu_before = self._server.cpu()
+        cpu_before = self.server.cpu()
         delays = self._deliver()
-        cpu_seconds = self._server.cpu() - cpu_before
+        cpu_seconds = self.server.cpu() - cpu_before
         self.figures["cpu"].append(100 * cpu_seconds / (time.monotonic() - start))
         self.figures["p50"].append(1000 * percentile(delays, 0.5))
         self.figures["p99"].append(1000 * percentile(delays, 0.99))
@@ -182,24 +183,24 @@ class _Workload:
                     self._drain_some()
                     self._write(b"fan/%d" % len(due))
                 for ready, _ in poller.select(due[0] - time.monotonic() if due else 1.0):
-                    data = unparsed[ready.data] + _drain(self._server, ready.data)
+                    data = unparsed[ready.data] + drain(self.server, ready.data)
                     unparsed[ready.data] = data.rpartition(b">")[2]
                     now = time.monotonic()
                     # The initial state of a watch has the timestamps of earlier measurements.
                     sent_times = map(float, _TIMESTAMP.findall(data))
                     delays += [now - sent for sent in sent_times if sent >= start]
-        lines_per_write = 1 if isinstance(self._server, Node) else 2
+        lines_per_write = 1 if isinstance(self.server, Node) else 2
         receive_lines(self._writer, writes * lines_per_write)
         return delays
 
     def _drain_some(self) -> None:
         for _ in range(min(DRAINED_PER_WRITE, len(self._untimed))):
-            _drain(self._server, self._untimed[0])
+            drain(self.server, self._untimed[0])
             self._untimed.rotate()
 
     def _write(self, key: bytes) -> None:
         value = b"<%f>" % time.monotonic()
-        if isinstance(self._server, Node):
-            self._writer.sendall(self._server.dialect.set(key, value).data)
+        if isinstance(self.server, Node):
+            self._writer.sendall(self.server.dialect.set(key, value).data)
         else:
             self._writer.sendall(Redis().set_and_publish(key, value).data)

@@ -188,6 +188,9 @@ def run_fan_out(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
         yield Row("patterns-fanout", "Fan-out, 1,000 watchers of a pattern", "/s", *rates)
         delays = bench.turns([(load.server, load.paced_delay) for load in loads])
         yield Row("patterns-latency", "  write to last delivery, 100 writes/s", "ms", *delays)
+        with bench.competitor():
+            rates = bench.turns([(load.server, load.rate) for load in loads])
+        yield Row("patterns-shared-core", "  fan-out on a core that is shared", "/s", *rates)
 
 
 def _stalled_reader(bench: Bench, node: Node) -> Iterator[Row]:
