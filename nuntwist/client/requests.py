@@ -473,6 +473,10 @@ class Requests:
                 self._max_in_flight = min(MAX_IN_FLIGHT, self._max_in_flight + 1)
         return request
 
+    def is_alone(self, request: PendingRequest) -> bool:
+        """Whether a request is the only one in flight."""
+        return len(self._sent) == 1 and request.id in self._sent
+
     def method_of(self, request_id: int | None) -> str | None:
         """Return the method of a request in flight; None if there is no such request."""
         request = self._sent.get(request_id or 0)

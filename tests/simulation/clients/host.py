@@ -93,6 +93,9 @@ class PlainHost:
             socket.transport.write(client_frame(code.to_bytes(2), CLOSE))
         socket.transport.loseConnection()
 
+    def flush(self) -> None:
+        """Do nothing, because ``send`` has no buffer."""
+
     def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         raise AssertionError("this client transfers no files")
 

@@ -137,6 +137,9 @@ class MemoryDriver:
                 self.soon(lambda: socket.deliver(client_frame((1000).to_bytes(2), 8)))
             self.soon(socket.close)
 
+    def flush(self) -> None:
+        """Do nothing, because ``send`` has no buffer."""
+
     def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         socket = testing.Connection(self.node, self.node.site)
         self._http[http] = socket

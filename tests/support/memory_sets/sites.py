@@ -212,6 +212,9 @@ class Line:
         self._is_open = False
         self._clock.callLater(DELAY, self.break_off)
 
+    def flush(self) -> None:
+        """Do nothing, because ``send`` has no buffer."""
+
     def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         raise AssertionError("this client transfers no files")
 

@@ -255,6 +255,9 @@ class FakeHost:
             self._report("wire", "hangs up", 1000 if is_final else None)
         self.has_socket = self.is_open = False
 
+    def flush(self) -> None:
+        """Do nothing, because ``send`` has no buffer."""
+
     def open_http(self, url: str, http: ChunkConnection) -> Callable[[], object]:
         raise AssertionError("this client transfers no files")
 

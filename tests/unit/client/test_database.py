@@ -7,6 +7,7 @@ import subprocess
 import sys
 from dataclasses import dataclass
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -356,3 +357,17 @@ def test_the_admin_replaces_a_token_and_ends_its_sessions(node: MemoryNode) -> N
     MemoryDatabase(node, "board", token="newer").set("a", 1)
     with pytest.raises(client.Unauthorized):
         MemoryDatabase(node, "board", token="tok")
+
+
+def test_only_a_read_that_is_alone_in_flight_is_flushed_at_once(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    db = MemoryDatabase(node)
+    flush = Mock()
+    monkeypatch.setattr(db.driver, "flush", flush)
+    db.set("a", 1)
+    flush.assert_not_called()
+    for _ in range(3):
+        read = requests.PendingRequest("get", {"key": "a"}, requests.RequestKind.READ, Mock())
+        db.driver.connection.submit(read)
+    flush.assert_called_once()
