@@ -70,7 +70,9 @@ def test_a_link_over_tls_survives_a_failover(dialer: str, tmp_path: Path) -> Non
         wait_until(lambda: here.get("count") == there.get("count") == 11_111, "the sum")
         for admin in (near_admin, far_admin):
             wait_until(lambda a=admin: states(a, "connected") == [True], "the link to return")
-            assert states(admin, "problem") == [None]
+            # A link is connected after its handshake, but keeps its last problem until a sync has
+            # been acknowledged in each direction.
+            wait_until(lambda a=admin: states(a, "problem") == [None], "the problem to end")
         logs = "".join(process.log for process in everybody)
         no_trace_of_trouble(logs)
         assert "link-secret" not in logs
