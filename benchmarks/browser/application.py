@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import json
 import random
+import re
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from urllib.parse import urlencode
 
 from playwright.sync_api import Browser, Error, Page
 
 from benchmarks.harness.bench import Bench
 from benchmarks.harness.servers import PASSWORD, PATIENCE, USER, Node, ServerError
 from nuntwist.client import Admin, connect
-from tests.support.browsers.browser import CHROMIUM, chromium
+from tests.support.browsers.browser import BROWSER_OPTIONS, CHROMIUM, chromium
 
 DATABASE = "app"
 TOKEN = "app-token"
@@ -46,10 +50,39 @@ class PageSize:
     rows: int
     keys: int
 
+    @property
+    def _options(self) -> dict[str, object]:
+        return {"list": self.name, "rowCount": self.rows, "keyCount": self.keys}
+
     def load(self, page: Page) -> float:
         """Connect an open page, and return the milliseconds until all its watches have loaded."""
-        options = {"list": self.name, "rowCount": self.rows, "keyCount": self.keys}
-        return float(page.wait_for_function("useNode", arg=options).json_value())
+        return float(page.wait_for_function("useNode", arg=self._options).json_value())
+
+    def load_alone(self, url: str, directory: Path) -> float:
+        """Do as :meth:`load` in a new Chromium without Playwright, whose connection to DevTools
+        reports every WebSocket frame and so slows the page down.
+
+        :param url: the origin of the page.
+        :param directory: a new directory for the browser's profile and log.
+        :raise ServerError: the page has not loaded.
+        """
+        page = f"{url}/page.html?{urlencode({'options': json.dumps(self._options)})}"
+        directory.mkdir(parents=True)
+        log = directory / "chromium.log"
+        options = [*BROWSER_OPTIONS, f"--user-data-dir={directory}", "--enable-logging=stderr"]
+        deadline = time.monotonic() + PATIENCE
+        with (
+            log.open("wb") as output,
+            subprocess.Popen([str(CHROMIUM), *options, page], stderr=output) as browser,
+        ):
+            try:
+                while not (found := re.search(rb"loaded in ([0-9.]+) ms", log.read_bytes())):
+                    if browser.poll() is not None or time.monotonic() > deadline:
+                        raise ServerError(f"the {self.name} page has not loaded: see {log}")
+                    time.sleep(0.1)
+            finally:
+                browser.terminate()
+        return float(found[1])
 
 
 SMALL = PageSize("small", rows=20, keys=0)

@@ -5,7 +5,8 @@
     writer ── line ── node, or relay ── line ── reader
 
 Each page has a line of its own, so a change needs at least one whole round trip. The pages take the
-times themselves, so these include the browser's handling of the input, but not Playwright's.
+times themselves, so these include the browser's handling of the input, but not Playwright's. The
+first load is timed in a browser without Playwright.
 """
 
 from __future__ import annotations
@@ -97,17 +98,18 @@ class PagePair:
     def __init__(self, browser: Browser, node: Node, line: Line, opened: ExitStack) -> None:
         _, port = node.http_address
         proxy = opened.enter_context(line.to(port))
+        self.url = proxy.url
         self.writer = opened.enter_context(application.new_visitor(browser))
         self.reader = opened.enter_context(application.new_visitor(browser))
         self._random = random.Random(1)
         self._clicks = 0
         for page in (self.writer, self.reader):
-            page.goto(f"{proxy.url}/page.html")
+            page.goto(f"{self.url}/page.html")
 
-    def use_node(self, size: PageSize) -> float:
-        """Start the watches of both pages, and return the milliseconds of the reader's load."""
+    def use_node(self, size: PageSize) -> None:
+        """Start the watches of both pages."""
         size.load(self.writer)
-        return size.load(self.reader)
+        size.load(self.reader)
 
     def use_relay(self, port: int) -> None:
         """Connect both pages to the relay."""
@@ -149,7 +151,9 @@ def _on_idle_line(
     has_relay = len(nodes) == 1
     with ExitStack() as opened:
         pairs = [PagePair(browser, node, line, opened) for node in nodes]
-        loads = [Side([pair.use_node(size)]) for pair in pairs]
+        loads = [Side([size.load_alone(pair.url, bench.fresh_directory())]) for pair in pairs]
+        for pair in pairs:
+            pair.use_node(size)
         if has_relay:
             server = RelayServer(bench.fresh_directory(), nodes[0].cores)
             opened.enter_context(bench.running(server))

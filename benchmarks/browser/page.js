@@ -42,6 +42,14 @@ window.useNode = async ({ list, rowCount, keyCount }) => {
   return performance.now() - began;
 };
 
+// A page that no program controls has its options in its URL, and reports to the browser's log. It
+// first lets the browser finish its start.
+const START_MS = 2000;
+if (location.search) {
+  const options = JSON.parse(new URLSearchParams(location.search).get("options"));
+  setTimeout(async () => console.log(`loaded in ${await window.useNode(options)} ms`), START_MS);
+}
+
 /** Exchange the same rows through a bare WebSocket. Resolves when it is open. */
 window.useRelay = (url) =>
   new Promise((resolve, reject) => {
