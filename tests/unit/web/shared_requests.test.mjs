@@ -103,7 +103,7 @@ test("watches that are collected when the socket is lost go to the next socket o
   t.mock.timers.tick(1000);
   await node.open();
   assert.deepEqual(await node.logIn(), { watch: 10 });
-  assert.deepEqual(node.keysShowing("loaded"), KEYS);
+  assert.deepEqual([node.keysShowing("loaded"), node.db.status], [KEYS, "online"]);
 });
 
 test("the status becomes online only when the watches that waited for a write have loaded", async (t) => {
