@@ -30,6 +30,11 @@ export type Copy = {
      */
     time: number;
     /**
+     * The log position of that time, unless the node has refused to
+     * resume the watch since.
+     */
+    savedPosition?: string;
+    /**
      * The keys that have changed since `position`.
      */
     touched: Set<string>;
@@ -91,6 +96,10 @@ export declare class Cache {
      * have loaded other values for them.
      * @param {Subscription} subscription @param {Set<string>} received */
     confirm(subscription: Subscription, received: Set<string>): void;
+    /** Let the next `commit` save a watch even if it is unchanged. The node has sent all of its keys, so
+     * it would not resume from the saved log position either.
+     * @param {Subscription} subscription */
+    forgetPosition(subscription: Subscription): void;
     /** Record that a watch is changing, so that the next `commit` saves it.
      * @param {Subscription} subscription @param {string} [key] the key that is changing, if any */
     touch(subscription: Subscription, key?: string): void;

@@ -42,6 +42,10 @@ export type ConnectionEvents = {
      * An outage has ended, and the socket has survived it.
      */
     onResume: () => void;
+    /**
+     * A message is about to be sent. What is sent now precedes it.
+     */
+    onSending: () => void;
     onChanges: (changes: Changes) => void;
     onPublished: (message: Published) => void;
     /**

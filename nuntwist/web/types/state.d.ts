@@ -159,7 +159,11 @@ export declare const MAX_IN_WINDOW = 1000;
  *
  * All subscriptions that the node has confirmed are at the same log position at all times, so the
  * watches can be called at any moment. Changes wait in `#batch` until their position arrives. After
- * a reconnect they also wait in `#deferred`, until the last subscription has resumed. */
+ * a reconnect they also wait in `#deferred`, until the last subscription has resumed.
+ *
+ * A page often begins or ends many watches at once, such as one for each row of a list. So the
+ * watches of single keys and the ends of patterns are collected, and share their requests. These are
+ * sent in a microtask, or before any other request, which thus cannot overtake them. */
 export declare class SubscriptionState {
     #private;
     /** The entries of the watched keys. @type {KeyMap<KeyChange>} */
@@ -210,6 +214,8 @@ export declare class SubscriptionState {
     watch(subscription: Subscription): Promise<void>;
     /** @param {string} name */
     unwatch(name: string): void;
+    /** Send the requests of the collected subscriptions. */
+    sendCollected(): void;
     /** Give the result of a live query that is about to end to those that replace it with another
      * limit. Offline they cannot load, and pending writes need a result in which they can be shown.
      * @param {string} name */
