@@ -88,7 +88,7 @@ TARGETS = {
     "delivery-1000-p50": Target(Reach.TIMES, 1.2),
     "delivery-1000-p99": Target(Reach.TIMES, 1.2),
     "delivery-compared-1000-bystander-p95": Target(Reach.TIMES, 2.0),
-    "first-watcher-1000": Target(Reach.TIMES, 1.9),
+    "last-watcher-1000-first": Target(Reach.TIMES, 1.9),
     "last-watcher-1000": Target(Reach.TIMES, 1.2),
     "last-watcher-200": Target(Reach.TIMES, 1.45),
     "last-watcher-20": Target(Reach.TIMES, 2.1),

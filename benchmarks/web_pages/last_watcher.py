@@ -46,7 +46,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
             firsts = [Side([first for first, _ in series]) for series in results]
             lasts = [Side([last for _, last in series]) for series in results]
             title = f"From a write to the first of {count:,} watchers"
-            yield Row(f"first-watcher-{count}{suffix}", title, "ms", *firsts)
+            yield Row(f"last-watcher-{count}-first{suffix}", title, "ms", *firsts)
             yield Row(f"last-watcher-{count}{suffix}", "  to the last", "ms", *lasts)
 
 
