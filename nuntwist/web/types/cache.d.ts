@@ -71,6 +71,7 @@ export type Copy = {
      */
     isDropped?: boolean;
 };
+export type Stored = Omit<Copy, "subscription">;
 export type Session = {
     connection: ClientConnection;
     state: SubscriptionState;

@@ -424,6 +424,41 @@ test("the cached watches of a list share their requests, and most of them resume
   equal(net.keys.filter((key) => keys.indexOf(key) >= 20), ["list/90"]);
 });
 
+test("the watches of a long list are stored and read in a few transactions", async () => {
+  const keys = Array.from({ length: 1000 }, (_, index) => `long/${index}`);
+  await setAll(Object.fromEntries(keys.map((key) => [key, key])));
+  let transactions = 0;
+  const { transaction } = IDBDatabase.prototype;
+  IDBDatabase.prototype.transaction = function (...parameters) {
+    if (this.name.startsWith("nuntwist cache")) transactions++;
+    return transaction.apply(this, parameters);
+  };
+  const online = open(), live = keys.map((key) => follow(online, key));
+  await until(() => live.every(({ isLive }) => isLive));
+  online.close();
+  await until(() => disk.heads.length === keys.length);
+  net.isDown = true;
+  const offline = open(), cached = keys.map((key) => follow(offline, key));
+  await until(() => cached.every(({ fromCache }) => fromCache));
+  equal(cached.map(({ state }) => state), keys);
+  if (transactions > 20) throw new Error(`${transactions} transactions`);
+});
+
+test("limit: a watch that is too large does not keep those that are saved with it out", async () => {
+  await setAll({ "with/large": 0, "with/small/a": 0, "with/small/b": 0 });
+  const db = open();
+  for (const name of ["with/small/*", "with/large"]) follow(db, name);
+  await untilStored("with/large", { "with/large": 0 });
+  await untilStored("with/small/*", { "with/small/a": 0, "with/small/b": 0 });
+  await writer.transaction([
+    { key: "with/small/a", value: 1 },
+    { op: "remove", key: "with/small/b" },
+    { key: "with/large", value: "x".repeat(200_000) },
+  ]);
+  await until(async () => textOf(await stored()) === textOf({ "with/small/*": { "with/small/a": 1 } }));
+  equal(warnings.length, 1);
+});
+
 test("an idle page saves only what has changed, until a position is far behind", async () => {
   await setAll({ "idle/quiet": 0, "idle/busy": 0 });
   const db = open();
