@@ -459,6 +459,61 @@ test("limit: a watch that is too large does not keep those that are saved with i
   equal(warnings.length, 1);
 });
 
+test("limit: a save that fails while the client closes still stores its other watches", async () => {
+  const db = open();
+  for (const key of ["closing/small", "closing/large"]) follow(db, key);
+  await untilStored("closing/large", {});
+  const { get } = IDBObjectStore.prototype;
+  IDBObjectStore.prototype.get = function (key) {
+    if (this.name === "heads") queueMicrotask(() => db.close());
+    return get.call(this, key);
+  };
+  await setAll({ "closing/small": 1, "closing/large": "x".repeat(200_000) });
+  await untilStored("closing/small", { "closing/small": 1 });
+});
+
+test("limit: a save that fails does not bring back what a refused login has deleted", async () => {
+  const settings = { database: "retried", token: "retried-token" };
+  await admin("create-db retried retried-token");
+  await writerOf(settings).transaction([{ key: "secret", value: 1 }, { key: "large", value: "x".repeat(200_000) }]);
+  // Keep the first save waiting, behind a transaction that lasts until the login has been refused.
+  const { transaction } = IDBDatabase.prototype, endings = [];
+  IDBDatabase.prototype.transaction = function (stores, mode, options) {
+    if (!this.name.startsWith("nuntwist cache") || mode !== "readwrite") return transaction.call(this, stores, mode, options);
+    if (!endings.length) {
+      const heads = transaction.call(this, stores, mode).objectStore("heads");
+      const spin = () => endings.length < 2 && (heads.count().onsuccess = spin);
+      spin();
+    }
+    const begun = transaction.call(this, stores, mode, options);
+    endings.push(new Promise((done) => ["complete", "abort"].map((name) => begun.addEventListener(name, done))));
+    return begun;
+  };
+  const db = open(settings);
+  for (const key of ["secret", "large"]) follow(db, key);
+  await until(() => endings.length);
+  await admin("use-db retried retried-token", "set $$token changed");
+  net.sockets.at(-1).close();
+  await until(() => endings.length > 1);
+  await Promise.all(endings);
+  equal(await stored(), {});
+});
+
+test("a watch that cannot be read does not hide those that are read with it", async () => {
+  const keys = ["read/1", "read/2", "read/3"];
+  await setAll(Object.fromEntries(keys.map((key) => [key, key])));
+  await visit(keys);
+  const { getAll } = IDBObjectStore.prototype;
+  IDBObjectStore.prototype.getAll = function (range, count) {
+    if (range?.lower[0].includes("read/2")) throw new DOMException("damaged", "NotReadableError");
+    return getAll.call(this, range, count);
+  };
+  net.isDown = true;
+  const db = open(), all = keys.map((key) => follow(db, key));
+  await until(() => all[0].fromCache && all[2].fromCache);
+  equal(all.map(({ state }) => state), ["read/1", null, "read/3"]);
+});
+
 test("an idle page saves only what has changed, until a position is far behind", async () => {
   await setAll({ "idle/quiet": 0, "idle/busy": 0 });
   const db = open();
