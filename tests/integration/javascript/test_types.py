@@ -101,7 +101,7 @@ MISSPELT = [
     ("presence.js", "renew: true", "renews: true"),
     ("requests.js", "again: !!sent", "again: !!sent, age_s: 0"),
     ("requests.js", "params.ephemeral", "params.ephemerals"),
-    ("state.js", "since: cachedAt", "sinse: cachedAt"),
+    ("state.js", "digest: result?.digest", "digets: result?.digest"),
     ("state.js", "{ key, removed } = change", "{ key, deleted: removed } = change"),
 ]
 
