@@ -127,6 +127,9 @@ def _refused(node: Process) -> None:
             socket.create_connection(node.address(what), LIMIT).close()
         except ConnectionRefusedError:
             return True
+        except ConnectionResetError:
+            # The port has closed during the handshake. The next attempt must be refused.
+            return False
         return False
 
     for what in ("TCP", "WebSocket", "HTTP"):
