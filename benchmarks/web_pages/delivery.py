@@ -14,7 +14,7 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -58,11 +58,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     """Measure the node beside Redis, or beside the revision in the directory ``earlier``."""
     # The targets depend on the baseline, so the names of the rows do too.
     prefix = "delivery-compared" if earlier else "delivery"
-    with bench.node() as node, bench.baseline(earlier) as baseline:
-        servers = [server for server in (node, baseline) if server is not None]
-        for server in servers:
-            if isinstance(server, Node):
-                rules.admit_visitors(server, RULES)
+    with running_servers(bench, earlier) as servers:
         for count in WATCHERS:
             bench.say(f"delivery to {count:,} watchers")
             with ExitStack() as opened:
@@ -72,6 +68,17 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
             for name, (title, unit) in ROWS.items():
                 sides = [Side(workload.figures[name]) for workload in workloads]
                 yield Row(f"{prefix}-{count}-{name}", title.format(count), unit, *sides)
+
+
+@contextmanager
+def running_servers(bench: Bench, earlier: Path | None) -> Iterator[list[Node | RedisServer]]:
+    """Start the node and its baseline, and let visitors watch ``fan/*`` on each node."""
+    with bench.node() as node, bench.baseline(earlier) as baseline:
+        servers = [server for server in (node, baseline) if server is not None]
+        for server in servers:
+            if isinstance(server, Node):
+                rules.admit_visitors(server, RULES)
+        yield servers
 
 
 def _take_turn(measured: _Workload, workloads: list[_Workload]) -> None:

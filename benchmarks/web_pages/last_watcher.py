@@ -18,7 +18,7 @@ from benchmarks.harness.bench import Bench, alternate
 from benchmarks.harness.figures import Row, Side
 from benchmarks.harness.servers import Node, RedisServer, ask, closing_all
 from benchmarks.harness.wire import Redis, value_of
-from benchmarks.web_pages import delivery, rules
+from benchmarks.web_pages import delivery
 
 WRITES = 11
 """The number of writes in one measurement."""
@@ -33,11 +33,7 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
     """Measure the node beside Redis, or beside the revision in the directory ``earlier``."""
     # The targets depend on the baseline, so the names of the rows do too.
     suffix = "-compared" if earlier else ""
-    with bench.node() as node, bench.baseline(earlier) as baseline:
-        servers = [server for server in (node, baseline) if server is not None]
-        for server in servers:
-            if isinstance(server, Node):
-                rules.admit_visitors(server, delivery.RULES)
+    with delivery.running_servers(bench, earlier) as servers:
         for count in delivery.WATCHERS:
             bench.say(f"the first and the last of {count:,} watchers")
             with ExitStack() as opened:
