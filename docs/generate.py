@@ -15,7 +15,7 @@ from nuntwist.protocol.classic.commands import TABLE, ClassicCommand
 from nuntwist.settings import SETTINGS
 from nuntwist.testing import MemoryNode
 
-REGISTRY = MemoryNode().node.registry
+REGISTRY = MemoryNode().node.core.registry
 PAGES = sorted((Path(__file__).parent / "reference").glob("*.md"))
 PLACE = re.compile(r"(<!-- make docs: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 SECTIONS = {

@@ -81,7 +81,7 @@ def _microseconds_of_messages(site: Site) -> Side:
 def run(bench: Bench) -> Iterator[Row]:
     """Measure a new message, and the memory that is charged for the pages."""
     site = _start()
-    subscriptions = site.node.node.pipeline.subscriptions
+    subscriptions = site.node.core.pipeline.subscriptions
     visitor = site.visitor("ann")
     pages = MESSAGES // PAGE_SIZE
     _load_pages(visitor, 1)

@@ -48,9 +48,9 @@ from nuntwist.net.http.request import (
 )
 from nuntwist.net.http.responses import refuse_for_now, respond
 from nuntwist.net.http.router import FULL
+from nuntwist.operations.core import Core
 from nuntwist.scheduling.overload import BACKLOG_SECONDS, should_slow_newcomers
 from nuntwist.scheduling.scheduler import MANY_ADDRESSES
-from nuntwist.server.node import Node
 
 ACCOUNTS_ROOT: Final = b"/accounts/"
 TOKEN_PATH: Final = b"/accounts/token"
@@ -160,8 +160,8 @@ class AccountsProxy(HttpHandler):
 
     accepts_foreign_hosts = True
 
-    def __init__(self, endpoint: Any, node: Node, reactor: Any) -> None:
-        clock = node.clock
+    def __init__(self, endpoint: Any, core: Core, reactor: Any) -> None:
+        clock = core.clock
         pool = HTTPConnectionPool(clock)
         pool.maxPersistentPerHost = 2 * TOKEN_CONNECTIONS
         pool.cachedConnectionTimeout = IDLE_SECONDS
@@ -173,9 +173,9 @@ class AccountsProxy(HttpHandler):
         # request would take for its response.
         self._form_agent = ProxyAgent(endpoint, clock)
         self._form_limiter = FairLimiter(FORM_CONNECTIONS, MAX_WAITING, (TIMEOUT_SECONDS, clock))
-        self._scheduler = node.pipeline.scheduler
+        self._scheduler = core.pipeline.scheduler
         self._reactor = reactor
-        self._keys = node.provider_keys
+        self._keys = core.provider_keys
         self._clock = clock
 
     def render(self, request: HttpRequest) -> int | None:
@@ -258,11 +258,11 @@ class AccountsProxy(HttpHandler):
             _send(request, *response)
 
 
-def accounts_proxy(node: Node, config: NodeConfig, reactor: Any) -> AccountsProxy:
+def accounts_proxy(core: Core, config: NodeConfig, reactor: Any) -> AccountsProxy:
     """Return the proxy to the server at ``NUN_ACCOUNTS_URL``."""
     url = urlsplit(config.accounts_url)
     endpoint = NameEndpoint(reactor, url.hostname or "", url.port or 80)
-    return AccountsProxy(endpoint, node, reactor)
+    return AccountsProxy(endpoint, core, reactor)
 
 
 class ResponseTooLarge(Exception):

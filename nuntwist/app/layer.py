@@ -59,16 +59,17 @@ class ApplicationLayer:
         self, node: Node, call_from_thread: CallFromThread, processes: Mapping[bytes, Executor]
     ) -> None:
         self._node = node
+        core = node.core
         executors = {
-            name: processes.get(name) or Threads(node, call_from_thread) for name in node.apps
+            name: processes.get(name) or Threads(core, call_from_thread) for name in node.apps
         }
         self.functions = TransactionRunner(node)
-        queries = Queries(node, self.functions)
+        queries = Queries(core, self.functions)
         self.jobs = Jobs(node, executors)
         self.routes = Routes(node, executors)
         self.uploads = UnfinishedUploads(node)
-        file_operations = FileOperations(node.writer, UploadQuotas(node, self.uploads))
-        node.registry.add(self.functions, queries, self.jobs, file_operations)
+        file_operations = FileOperations(core.writer, UploadQuotas(node, self.uploads))
+        core.registry.add(self.functions, queries, self.jobs, file_operations)
         node.add_parts(self.jobs, self.routes, self.uploads)
 
     def http_handlers(
@@ -79,14 +80,15 @@ class ApplicationLayer:
         :param public: the directory of the static site; None for none.
         """
         node = self._node
-        handlers: list[HttpHandler] = [UploadHandler(node.files, node.pipeline)]
+        core = node.core
+        handlers: list[HttpHandler] = [UploadHandler(node.files, core.pipeline)]
         if config.accounts_proxy == "on":
-            handlers.append(accounts_proxy(node, config, reactor))
+            handlers.append(accounts_proxy(core, config, reactor))
         if node.apps:
             handlers.append(RouteHandler(self.routes, config.allowed_origins, config.route_hosts))
-            handlers.append(MisdirectedWrites(self.routes, node.registry))
+            handlers.append(MisdirectedWrites(self.routes, core.registry))
         if public is not None:
-            handlers.append(PublicFiles(public, node.pipeline.scheduler))
+            handlers.append(PublicFiles(public, core.pipeline.scheduler))
         return handlers
 
 
@@ -159,7 +161,7 @@ class ApplicationPart(ServicePart):
 
     def ready(self) -> None:
         # The stored rules may be out of date until the node has caught up.
-        warn_of_other_rules(self._service.config, self._service.node.catalogue)
+        warn_of_other_rules(self._service.config, self._service.node.core.catalogue)
 
     def begin_stop(self) -> None:
         if self._supervisor is not None:
@@ -188,7 +190,9 @@ class RulesDeployment(ServicePart):
         is_single = not config.replicate_addresses and not config.oplog_url
         if config.app and config.deploy_rules == "single-node" and is_single:
             file = Path(config.app, RULES_FILE)
-            self._deployment = Deployment(service.node, service.files, config.app_database, file)
+            self._deployment = Deployment(
+                service.node.core, service.files, config.app_database, file
+            )
             self._deployment.begin(self.creates_database)
 
     async def become_ready(self) -> None:

@@ -4,7 +4,7 @@ An *object* is the immutable content of one upload, under a random id. A client 
 (:mod:`nuntwist.app.uploads`), which creates the object's *record*
 (:mod:`nuntwist.database.file_records`). It sends the bytes over HTTP, and gets a *receipt* when
 they are durable. A write with that receipt gives the key its file
-(:mod:`nuntwist.operations.writes.attachments`).
+(:mod:`nuntwist.files.attachments`).
 
 - ``signing``        signs tickets, receipts and download URLs
 - ``checksum``       the checksum of an uploaded file

@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from nuntwist.base.clock import IClock
 from nuntwist.base.fair_limiter import FairLimiter
 from nuntwist.base.file_access import InThread
-from nuntwist.base.lifecycle import NodePart
+from nuntwist.base.lifecycle import FeaturePart
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.base.recent import Recent
@@ -50,7 +50,7 @@ class _DamagedObject(StorageUnavailable):
     """An object does not have the checksum of its record."""
 
 
-class FileTransfers(NodePart):
+class FileTransfers(FeaturePart):
     """A node's access to its file store. The callers check who may read or write.
 
     :param in_thread: runs a function in the thread pool of the store.

@@ -27,7 +27,7 @@ from typing import Annotated, Final
 from msgspec import Meta, MsgspecError, Struct, msgpack
 
 from nuntwist.links.crdt import Count, CrdtEntry, CrdtKind, HexId, dots_of
-from nuntwist.storage.backups.validation import WrongEntry, check, printable
+from nuntwist.operations.writes.foreign_entries import WrongEntry, check, printable
 
 VERSION: Final = 2
 """The version of the link protocol. ``tests/unit/test_message_shapes.py`` checks the schemas of the

@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
 from nuntwist.links.interrupted_chunks import InterruptedChunks
-from nuntwist.storage.backups.validation import printable
+from nuntwist.operations.writes.foreign_entries import printable
 
 MAX_LOGGED_PROBLEMS: Final = 20
 """The maximum number of distinct problems that are logged for a link until it works again."""

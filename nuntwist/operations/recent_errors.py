@@ -9,6 +9,7 @@ from itertools import dropwhile
 from pathlib import Path
 from typing import Final
 
+from msgspec import Struct
 from twisted.python.failure import Failure
 
 import twisted
@@ -17,7 +18,6 @@ from nuntwist.base.error_reports import message_with_notes
 from nuntwist.base.metrics import Counters
 from nuntwist.base.recent import Recent
 from nuntwist.errors import shorten
-from nuntwist.protocol.calls.results import FunctionError
 
 SAVED_OF_FUNCTION: Final = 5
 """The number of distinct errors that are kept for each function, so that a function that fails
@@ -37,6 +37,22 @@ _PLUGINS: Final = f"{Path(twisted.__file__).with_name('plugins')}{os.sep}"
 """The folder inside Twisted's own into which pip installs the plugins of other packages."""
 type _Frame = tuple[str, str, int]
 """One frame of a traceback: the function name, the file and the line number."""
+
+
+class FunctionError(Struct):
+    """An exception that a function has raised, one or more times, with the same traceback.
+
+    :ivar kind: ``query``, ``transaction``, ``job`` or ``route``.
+    :ivar time: when it was last raised, in seconds since 1970.
+    :ivar message: the type and the text of the last exception.
+    """
+
+    name: str
+    kind: str
+    time: float
+    count: int
+    message: str
+    traceback: str
 
 
 class RecentErrors:

@@ -21,6 +21,8 @@ APPLICATION_OPERATIONS: Final = (
     *("upload", "cancel_upload", "file_url"),
 )
 """The operations that the JSON dialect names, but only the application layer implements."""
+PLUGIN_OPERATION: Final = "plugin "
+"""Precedes the name of a plugin's command in the names of its operations."""
 _NO_APPLICATION_LAYER: Final = Error(ErrorKind.NOT_FOUND, b"this node has no application layer")
 
 

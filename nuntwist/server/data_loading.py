@@ -63,7 +63,8 @@ def load_data(
     _check_log_kind(node, config, identity)
     refuse_foreign_snapshots(node, identity, files)
     directory = config.dbs_dir
-    began = node.clock.seconds()
+    core = node.core
+    began = core.clock.seconds()
     try:
         with permanent_objects():
             replayed = node.recover(files)
@@ -72,7 +73,7 @@ def load_data(
     except SnapshotMismatch:
         former = identity.hard_state.storage
         is_same_plugin = former == config.read_strategy and former not in BUILT_IN_STORAGES
-        if is_same_plugin and not node.storage.held:
+        if is_same_plugin and not core.storage.held:
             raise StartError(
                 f"The storage {former} is empty, but the log needs its snapshots. Nothing was"
                 " changed: check the settings of that plugin, or restore a backup on a new node."
@@ -84,14 +85,14 @@ def load_data(
             f" snapshots to the storage {former}. Nothing was changed: set it to {former} again. To"
             " change the storage, move the data with `nun-db backup` and `nun-db restore`."
         ) from None
-    catalogue = node.catalogue
+    catalogue = core.catalogue
     databases = [d for d in catalogue.by_id.values() if d is not catalogue.admin]
-    if not databases and not node.oplog.last.index:
+    if not databases and not core.oplog.last.index:
         logger.info("there are no databases in {where} yet", where=directory)
         return
     keys = sum(map(_client_keys, databases))
     rest = ""
-    if unapplied := node.oplog.last.index - node.journal.index:
+    if unapplied := core.oplog.last.index - core.journal.index:
         rest = f"; {unapplied:,} more will be replayed once a primary has committed them"
     logger.info(
         "recovered {databases} with {keys} from {where} in {seconds:.2f} s, {replayed} of the"
@@ -99,7 +100,7 @@ def load_data(
         databases=counted(len(databases), "database"),
         keys=counted(keys, "key"),
         where=directory,
-        seconds=node.clock.seconds() - began,
+        seconds=core.clock.seconds() - began,
         replayed=counted(replayed, "entry", "entries"),
         rest=rest,
     )
@@ -110,7 +111,7 @@ def _check_log_kind(node: Node, config: NodeConfig, identity: NodeIdentity) -> N
     state = identity.hard_state
     # Only a clean stop records where the log ends.
     expected_index = state.reached if state.clean else max(state.reached, 1)
-    if state.oplog != config.oplog_strategy and node.oplog.last.index < expected_index:
+    if state.oplog != config.oplog_strategy and node.core.oplog.last.index < expected_index:
         raise StartError(
             f"NUN_OPLOG_STRATEGY is {config.oplog_strategy}, but this node has written its entries"
             f" to the log {state.oplog}: set it to {state.oplog} again. To change the log, move the"

@@ -25,8 +25,8 @@ from nuntwist.base.text import NotText, decode_text
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.database.database import StoredDatabase
 from nuntwist.errors import CommandError, StartError, counted
+from nuntwist.operations.core import Core
 from nuntwist.protocol.calls.results import ValueCheckResult
-from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import replace_durably
 
 RECORD_NAME: Final = "deployment.json"
@@ -59,14 +59,14 @@ class _Record:
 class Deployment:
     """The deployment of a rules file during one start of a node.
 
-    :param node: a single node that has become primary.
+    :param core: that of a single node that has become primary.
     :param files: its data directory.
     :param name: the name of the application's database.
     :raise StartError: if the file or the record cannot be read.
     """
 
-    def __init__(self, node: Node, files: Files, name: str, rules_file: Path) -> None:
-        self._node = node
+    def __init__(self, core: Core, files: Files, name: str, rules_file: Path) -> None:
+        self._core = core
         self._files = files
         self._name = name
         self._rules_file = rules_file
@@ -82,7 +82,7 @@ class Deployment:
 
     @property
     def _database(self) -> StoredDatabase | None:
-        return self._node.catalogue.by_name.get(self._name.encode())
+        return self._core.catalogue.by_name.get(self._name.encode())
 
     def begin(self, creates_database: bool) -> None:
         """Store the rules if the file has changed, or undo a deployment that has failed.
@@ -104,7 +104,7 @@ class Deployment:
         except (CommandError, OSError) as error:
             reason = str(error).rstrip(".")
             raise StartError(f"{self._rules_file} cannot be deployed: {reason}.") from None
-        self._node.pipeline.batches.commit()
+        self._core.pipeline.batches.commit()
 
     def _deploy(self, database: StoredDatabase | None) -> None:
         current = None if database is None else parser.text_of(database)
@@ -114,7 +114,7 @@ class Deployment:
         is_known = _digest(self._text) in (record.tolerated, record.deployed)
         rules = parser.parse(self._text, allow_loopholes=is_known)
         if database is not None and not self._completes_restore:
-            self._node.rules.check_change(database, rules)
+            self._core.rules.check_change(database, rules)
         current_rules = None if database is None else parser.rules_of(database)
         if current is not None and current_rules is not None and current_rules.loopholes:
             record = replace(record, tolerated=_digest(current))
@@ -124,16 +124,16 @@ class Deployment:
             record = replace(record, is_unfinished=True, replaced=current)
         self._save(record)
         if database is None:
-            database = create_database(self._node, self._name)
-        self._node.rules.store(database, self._text, rules)
+            database = create_database(self._core, self._name)
+        self._core.rules.store(database, self._text, rules)
         _logger.info("stored the rules of {file}", file=str(self._rules_file))
 
     def _undo(self, database: StoredDatabase) -> None:
         text = self._record.replaced
         if text is None:
-            self._node.rules.remove(database)
+            self._core.rules.remove(database)
         else:
-            self._node.rules.store(database, text, parser.parse(text, is_stored=True))
+            self._core.rules.store(database, text, parser.parse(text, is_stored=True))
         _logger.warn("the last deployment did not start, so the rules from before it apply again")
 
     def finish(self) -> None:
@@ -142,7 +142,7 @@ class Deployment:
         database = self._database
         rules = None if database is None else parser.rules_of(database)
         if self._record.is_unfinished and database is not None and rules is not None:
-            self._node.rules.find_invalid(database, rules).addCallback(_report_invalid)
+            self._core.rules.find_invalid(database, rules).addCallback(_report_invalid)
         record = _Record(self._name, _digest(self._text), tolerated=self._record.tolerated)
         try:
             self._save(record)
@@ -161,7 +161,7 @@ class Deployment:
         self._record = record
 
 
-def create_database(node: Node, name: str) -> StoredDatabase:
+def create_database(core: Core, name: str) -> StoredDatabase:
     """Create an application's database on a primary, with a token that nobody knows.
 
     :raise CommandError: if the name is invalid, or the node accepts no writes.
@@ -169,13 +169,13 @@ def create_database(node: Node, name: str) -> StoredDatabase:
     encoded = name.encode()
     if encoded.startswith(b"$") or b"|" in encoded or encoded.split() != [encoded]:
         raise CommandError(b"invalid database name: " + encoded)
-    token_hash = node.secrets.hash_of_unknown_secret()
-    node.state.decide(CREATE_DATABASE, None, encoded, b"none " + token_hash)
+    token_hash = core.secrets.hash_of_unknown_secret()
+    core.state.decide(CREATE_DATABASE, None, encoded, b"none " + token_hash)
     _logger.info(
         "created the database {name}; for a back end, get a token with nun-db set-token -d {name}",
         name=name,
     )
-    return node.catalogue.by_name[encoded]
+    return core.catalogue.by_name[encoded]
 
 
 def forget_lost_rules(catalogue: Catalogue, files: Files) -> None:

@@ -49,6 +49,7 @@ from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import ConnectionTimeout
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.net.websocket_frames import frame_size
+from nuntwist.operations.core import Core
 from nuntwist.plugin_arguments.local_database import LocalDatabase
 from nuntwist.protocol.framing import frame
 from nuntwist.server.node import Node
@@ -356,42 +357,41 @@ class MemoryNode:
         self.storage.open()
         rng = random.Random(seed)
         self._from_threads: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        self.node = Node(
+        core = Core(
             info=NodeInfo("127.0.0.1:3014", user.encode(), password.encode(), 1_767_225_600_000),
             oplog=self.oplog,
             storage=self.storage,
             secrets=ScryptSecrets(execute, rng.randbytes, log_n=1, sealing=password.encode()),
             clock=self.clock if skew is None else SkewedClock(self.clock, skew),
             limits=limits,
-            plugins=plugins,
             fetch=fetch,
-            dial=dial,
-            file_store=file_store,
         )
+        self.node = Node(core, plugins=plugins, dial=dial, file_store=file_store)
+        self.core = core
         self.application = ApplicationLayer(self.node, self._from_threads.put, processes={})
         self.node.recover(files)
-        config = NodeConfig(replicate_addresses=(self.node.info.address,) if in_set else ())
+        config = NodeConfig(replicate_addresses=(self.core.info.address,) if in_set else ())
         identity = NodeIdentity(MemoryFiles(), rng)
         world = World(rng, lambda address: None, "", bytes, execute)
         self.replicas = BullyReplicas(config, self.node, identity, files, self.clock, world)
         if not in_set:
             self.replicas.start()
-        self.node.start()
+        self.core.start()
         self._make_transports(policy, public)
 
     def _make_transports(self, policy: PolicySettings | None, public: str | None) -> None:
-        pipeline = self.node.pipeline
+        core = self.core
+        pipeline = core.pipeline
         clock = self.clock
-        self.policy = ConnectionPolicy(self.node.counters, clock, policy, self.node.client_memory)
+        self.policy = ConnectionPolicy(core.counters, clock, policy, core.client_memory)
         self.lines = TcpFactory(pipeline, self.policy)
         self.frames = WebSocketFactory(pipeline, self.policy, clock)
         self.monitoring = Monitoring(
-            lambda: self.node.replica_set,
-            self.node.catalogue,
+            lambda: core.replica_set,
+            core.catalogue,
             self.lines,
             self.frames,
-            self.node.links.reports,
-            jobs=self.node.job_oversight.summaries,
+            self.core.features,
         )
         resource = HttpResource(pipeline, (), self.monitoring.by_path)
         self.site = HttpSite(

@@ -11,6 +11,7 @@ from nuntwist.access.tokens import secrets
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.base.text import NotText
 from nuntwist.errors import CorruptData
+from nuntwist.operations.writes.foreign_entries import HIGHEST_VERSION
 from nuntwist.storage.backups import import_sources
 from nuntwist.storage.backups.firebase import Conversion, WrongExport, read_export
 from nuntwist.storage.backups.format import (
@@ -21,7 +22,6 @@ from nuntwist.storage.backups.format import (
     Piece,
 )
 from nuntwist.storage.backups.import_sources import WrongLine, line_of, read_lines
-from nuntwist.storage.backups.validation import HIGHEST_VERSION
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode

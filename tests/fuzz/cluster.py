@@ -142,8 +142,8 @@ def forwarded(data: bytes) -> None:
             reader = node.admin("create-db d t arbiter", "use-db d t", 'set k {"a":1}', "watch k")
             page = node.page("d", "t")
             page.call("watch", patterns=["*"])
-            database, dispatcher = node.node.catalogue.by_name[b"d"], node.node.pipeline.dispatcher
-            dispatcher.audit = Audit(node.node.catalogue, dispatcher.operations)
+            database, dispatcher = node.core.catalogue.by_name[b"d"], node.core.pipeline.dispatcher
+            dispatcher.audit = Audit(node.core.catalogue, dispatcher.operations)
             who = ClientIdentity(database.number, Principal(admin=is_admin), b"name", b"name@1")
             results: list[WriteResult] = []
             run(executor_of(node), [(who, data)], results)

@@ -195,7 +195,7 @@ def _is_possible(op: LogEntry) -> bool:
 def use(node: MemoryNode) -> None:
     """Exercise a node's data: list, read, write and remove keys, and take snapshots."""
     admin = node.admin("debug list-dbs", "debug list-dbs json", "list-users", "snapshot true")
-    for name in sorted(node.node.catalogue.by_name):
+    for name in sorted(node.core.catalogue.by_name):
         for text in (
             b"use-db %b nun-pwd" % name,
             b"keys",
@@ -205,7 +205,7 @@ def use(node: MemoryNode) -> None:
             b"snapshot true",
         ):
             admin.deliver(text + b"\n")
-        database = node.node.catalogue.by_name.get(name)
+        database = node.core.catalogue.by_name.get(name)
         if database is None:
             continue
         for key in [key for shard in range(SHARDS) for key in database.shards[shard]][:10]:
@@ -237,5 +237,5 @@ def content_of(node: MemoryNode) -> list[object]:
                 if op[VALUE] is not None and op[KEY] != CONNECTIONS_KEY
             ),
         )
-        for number, database in sorted(node.node.catalogue.by_id.items())
+        for number, database in sorted(node.core.catalogue.by_id.items())
     ]

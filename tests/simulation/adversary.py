@@ -355,7 +355,7 @@ class Adversary:
             def order() -> None:
                 # Ignore the error that the command raises on a node that follows no primary.
                 with suppress(CommandError):
-                    node.node.replica_set.full_sync()
+                    node.core.replica_set.full_sync()
 
             node.process.run(order)
             # ``rate`` is the chance of a crash in each millisecond once the received state file
@@ -410,7 +410,7 @@ class Adversary:
         cluster = self._cluster
         primaries = [node for node in cluster.living if node.shared.appender is not None]
         alone = self._rng.choice([*primaries, self._node()]).place
-        others = [node.node.replica_set for node in cluster.living if node.place != alone]
+        others = [node.core.replica_set for node in cluster.living if node.place != alone]
         self._trace(f"{alone} has only the engine")
         self._network.cut |= self._around(alone)
         yield PARTITION_SECONDS

@@ -162,7 +162,7 @@ class Cluster:
                 self._let_work_take_time(node)
                 self._shorten_requests(node)
                 if self.plan.visitors:
-                    node.node.rules.scheduler = cast("Scheduler", SlowRecounts(node))
+                    node.core.rules.scheduler = cast("Scheduler", SlowRecounts(node))
 
     def _let_work_take_time(self, node: SimulatedNode) -> None:
         """Make some steps of a node's work take a random amount of simulated time.
@@ -181,7 +181,7 @@ class Cluster:
             now = max(now, self.clock.now) + (rng.uniform(0.0, LONG_STEP) if is_long else 0.0)
             return now
 
-        node.node.pipeline.scheduler.seconds = seconds
+        node.core.pipeline.scheduler.seconds = seconds
 
     def _shorten_requests(self, node: SimulatedNode) -> None:
         """Make some nodes run only the first few calls of each forwarded request, as a busy primary
@@ -205,7 +205,7 @@ class Cluster:
             return []
         if self.engine is not None:
             running = [node for node in self.living if node.running and not node.is_reader]
-            return [node for node in running if node.node.replica_set.not_serving() is None]
+            return [node for node in running if node.core.replica_set.not_serving() is None]
         members = primary.member.peers.members
         return [node for node in self.living if node.node_id in members]
 

@@ -120,7 +120,7 @@ def check_decided(
     :param given: see :class:`Decisions`.
     :raise Violation: a rule is broken.
     """
-    database = node.node.catalogue.by_name[name.encode()]
+    database = node.core.catalogue.by_name[name.encode()]
     decisions = Decisions(given)
     for op in ops:
         if op[DATABASE_ID] == database.number and op[KIND] != CREATE_DATABASE:

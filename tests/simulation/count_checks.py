@@ -110,7 +110,7 @@ class SlowRecounts:
     the rules). As in a large database, writes and faults then happen in the middle of them."""
 
     def __init__(self, node: SimulatedNode) -> None:
-        self._scheduler, self._process = node.node.rules.scheduler, node.process
+        self._scheduler, self._process = node.core.rules.scheduler, node.process
         self.call_later: Callable[..., Any] = self._scheduler.call_later
         self.clock = self._scheduler.clock
 

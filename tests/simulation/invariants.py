@@ -97,7 +97,7 @@ class Invariants:
                 self._read_log(node, known)
         self._check_role(node)
         self._check_journal(node, seen)
-        if node.node.counters.states_differed:
+        if node.core.counters.states_differed:
             raise Violation(f"node {node.place} has found states that differ: a false alarm")
 
     def _check_role(self, node: SimulatedNode) -> None:
@@ -129,7 +129,7 @@ class Invariants:
                 raise Violation(f"node {other.place} counts on the reader {node.place}")
 
     def _check_journal(self, node: SimulatedNode, seen: _Seen) -> None:
-        journal = node.node.pipeline.journal
+        journal = node.core.pipeline.journal
         last, known = seen.last.index, seen.log
         # A node that has moved to another replica set has the commit index 0, because nothing of
         # its old log is committed there. In that case, compare with the end of the log instead.
@@ -258,7 +258,7 @@ class Invariants:
             reported = {place: (end.epoch.number, end.index) for place, end in ends.items()}
             return f"logs end at {reported}"
         sums = {
-            one.place: checksum(one.node.catalogue, one.node.pipeline.journal.index)
+            one.place: checksum(one.node.core.catalogue, one.node.core.pipeline.journal.index)
             for one in nodes
         }
         return None if len(set(sums.values())) == 1 else f"states differ: {sums}"
@@ -267,7 +267,7 @@ class Invariants:
 def unsorted(nodes: Sequence[SimulatedNode]) -> str | None:
     """Describe the first key index that differs from the sorted keys, or return None."""
     for node in nodes:
-        for name, database in node.node.catalogue.by_name.items():
+        for name, database in node.core.catalogue.by_name.items():
             keys = sorted(
                 key
                 for shard in database.shards

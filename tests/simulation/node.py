@@ -31,6 +31,7 @@ from nuntwist.links.dialer import Dial, no_network
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
+from nuntwist.operations.core import Core
 from nuntwist.server.copies import may_share_prefix
 from nuntwist.server.data_loading import accept_loss, accept_torn_write
 from nuntwist.server.node import Node
@@ -190,14 +191,14 @@ class SimulatedNode:
         lease, so being primary is enough."""
         if self.engine is not None:
             return self.shared.appender is not None
-        return self.node.node_state.is_elected if self.is_reader else self.machine.serves(now)
+        return self.node.core.node_state.is_elected if self.is_reader else self.machine.serves(now)
 
     def role(self) -> str:
         """Describe the node's role in the replica set, for the trace."""
         if self.engine is None:
             election = self.machine
             return f"{election.state.name} {election.epoch_number} of {election.primary}"
-        why_not = self.node.replica_set.not_serving()
+        why_not = self.node.core.replica_set.not_serving()
         role = "FOLLOWER" if self.shared.appender is None else "PRIMARY"
         return f"{role} {self.shared.peers.epoch_number} {why_not or 'serves'}"
 
@@ -245,14 +246,14 @@ class SimulatedNode:
         self.replicas.start()
         self._observed.observer = lambda first, data: self.on_written(first, data)
         process = self.process
-        policy = ConnectionPolicy(self.node.counters, process)
+        policy = ConnectionPolicy(self.node.core.counters, process)
         self._policy = policy
-        lines = TcpFactory(self.node.pipeline, policy, self.replicas.accept_peer)
+        lines = TcpFactory(self.node.core.pipeline, policy, self.replicas.accept_peer)
         self._lines = lines
         self._network.listen(
             self.address, self.place, self.process, lambda: lines.buildProtocol(None)
         )
-        pages = self._pages = WebSocketFactory(self.node.pipeline, policy, process)
+        pages = self._pages = WebSocketFactory(self.node.core.pipeline, policy, process)
         self._network.listen(
             pages_address_of(self.place), self.place, process, lambda: pages.buildProtocol(None)
         )
@@ -262,8 +263,10 @@ class SimulatedNode:
     def _tick(self) -> None:
         if self.running:
             self.oplog.tick()
-            self.node.journal.log_health.check(TICK_SECONDS)
-            self.node.snapshots.take_if_due().addErrback(lambda reason: reason.trap(CommandError))
+            self.node.core.journal.log_health.check(TICK_SECONDS)
+            self.node.core.snapshots.take_if_due().addErrback(
+                lambda reason: reason.trap(CommandError)
+            )
             self.process.callLater(TICK_SECONDS, self._tick)
 
     def _bucket_copy(self, identity: NodeIdentity) -> BucketCopy | None:
@@ -303,23 +306,23 @@ class SimulatedNode:
         oplog.open()
         started = int(self.wall() * 1000.0)
         self.oplog = oplog
-        self.node = Node(
+        core = self.core = Core(
             info=NodeInfo(self.address, USER.encode(), PASSWORD.encode(), started),
             oplog=oplog,
             storage=storage,
             secrets=ScryptSecrets(execute, secrets.randbytes, log_n=1),
             clock=SkewedClock(process, lambda: self.wall_offset),
             limits=self.limits,
-            plugins=self.plugins,
-            dial=self.dial,
-            is_new=identity.epoch == NO_EPOCH,
+        )
+        self.node = Node(
+            core, plugins=self.plugins, dial=self.dial, is_new=identity.epoch == NO_EPOCH
         )
         ApplicationLayer(self.node, _no_threads, processes={})
         self.node.recover(self.disk)
 
     def _make_replicas(self, identity: NodeIdentity) -> None:
         process = self.process
-        identity.record_copy(max(self.node.journal.index, self.oplog.last.index))
+        identity.record_copy(max(self.node.core.journal.index, self.oplog.last.index))
         world = World(
             self._rng,
             lambda address: SimulatedEndpoint(self._network, self.place, process, address),
@@ -398,7 +401,7 @@ class SimulatedNode:
         self._lines.finish_all()
         self._pages.finish_all()
         self.replicas.stop()
-        self.node.stop()
+        self.node.core.stop()
         self.running = False
 
     def close(self) -> None:
@@ -411,9 +414,9 @@ class SimulatedNode:
     def snapshot(self) -> None:
         """Take snapshots, and remove the part of the log that they cover, as an operator may do."""
         node = self.node
-        taken = node.snapshots.take_changed()
+        taken = node.core.snapshots.take_changed()
         taken.addCallback(
-            lambda _: node.pipeline.journal.log.trim(node.snapshots.trimmable_index(), 0)
+            lambda _: node.core.pipeline.journal.log.trim(node.core.snapshots.trimmable_index(), 0)
         )
         taken.addErrback(lambda reason: reason.trap(CommandError))
 

@@ -183,7 +183,7 @@ class Run:
         node, invariants = cluster.nodes[0], cluster.invariants
         invariants.promises.set_id = node.set_id
         if plan.pages or plan.visitors or plan.query_readers:
-            invariants.states.database = node.node.catalogue.by_name[DATABASE.encode()].number
+            invariants.states.database = node.core.catalogue.by_name[DATABASE.encode()].number
         self.classic: list[Client] = [
             *(Writer(cluster, next(numbers), self.history) for _ in range(plan.writers)),
             *(Watcher(cluster, next(numbers)) for _ in range(plan.watchers)),
@@ -224,12 +224,12 @@ class Run:
 
     def _has_databases(self, primary: SimulatedNode) -> str | None:
         name = (CONFLICT_DATABASE if self.plan.arbiters else DATABASE).encode()
-        lacking = [n.place for n in self.cluster.nodes if name not in n.node.catalogue.by_name]
+        lacking = [n.place for n in self.cluster.nodes if name not in n.node.core.catalogue.by_name]
         return f"not on {lacking}" if lacking else None
 
     def _has_rules(self, primary: SimulatedNode) -> str | None:
         by_place = {
-            n.place: n.node.catalogue.by_name[DATABASE.encode()] for n in self.cluster.nodes
+            n.place: n.node.core.catalogue.by_name[DATABASE.encode()] for n in self.cluster.nodes
         }
         lacking = [place for place, database in by_place.items() if database.rules is None]
         return f"not on {lacking}" if lacking else None
@@ -260,7 +260,7 @@ class Run:
         return f"{waiting} do not get it" if waiting else None
 
     def _are_decided(self, primary: SimulatedNode) -> str | None:
-        conflicts = primary.node.catalogue.by_name[CONFLICT_DATABASE.encode()].conflicts
+        conflicts = primary.node.core.catalogue.by_name[CONFLICT_DATABASE.encode()].conflicts
         return f"{conflicts}" if conflicts else None
 
     # -- end ---------------------------------------------------------------------------------
@@ -318,7 +318,7 @@ class Run:
 
     def _record_compared(self) -> None:
         primary = self.cluster.primary()
-        replica_set = None if primary is None else primary.node.replica_set
+        replica_set = None if primary is None else primary.node.core.replica_set
         if replica_set is not None:
             others = [
                 replica

@@ -75,7 +75,7 @@ def a_write_after_a_failed_flush_survives_a_loss_of_power() -> bool:
     start()
     set_.ask(1, "create-db d t")
     disk.fail_next("sync")
-    node.node.pipeline.state.change(node.node.catalogue.by_name[b"d"], SET, b"unanswered", b"1")
+    node.core.pipeline.state.change(node.core.catalogue.by_name[b"d"], SET, b"unanswered", b"1")
     set_.until(lambda: not node.running)
     start()
     assert set_.ask(1, "use-db d t", "set k 1")[-1] == "ok \n"

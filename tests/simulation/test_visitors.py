@@ -107,12 +107,12 @@ def test_a_new_primary_finishes_a_recount(monkeypatch: Patch, is_planted: bool) 
     values = {"questions/1": {"text": "Why?", "votes": 7}, "votes/1/ann": True}
     result(nodes.clock, old.database("d").set_many(values), 1)
     # The scan of the first primary waits for ever.
-    monkeypatch.setattr(old.node.rules, "_scan", lambda *_: iter([Deferred()]))
+    monkeypatch.setattr(old.node.core.rules, "_scan", lambda *_: iter([Deferred()]))
     old.page("d", PASSWORD, user=USER).call("set_rules", text=QA)
     nodes.run(1)
     nodes.kill(nodes.primary())
     nodes.run(10)
     new = nodes.nodes[nodes.primary()]
     votes = result(nodes.clock, new.database("d").get("questions/1"), 1)["votes"]
-    is_finished = new.node.catalogue.by_name[b"d"].value(RECOUNT_KEY) is None
+    is_finished = new.node.core.catalogue.by_name[b"d"].value(RECOUNT_KEY) is None
     assert (votes, is_finished) == ((7, False) if is_planted else (1, True))

@@ -7,7 +7,7 @@ from nuntwist.testing import MemoryNode
 
 
 def test_the_database_knows_exactly_which_operations_it_lacks() -> None:
-    operations = MemoryNode().node.registry.operations
+    operations = MemoryNode().node.core.registry.operations
     added = {
         name
         for name, operation in operations.items()

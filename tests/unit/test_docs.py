@@ -272,7 +272,7 @@ def test_responses_have_the_forms_that_the_command_table_lists() -> None:
     refused = client.ask("get a")
     assert refused == ["error no-db-selected\n", "error error no-db-selected\n \n"]
     assert [bool(CLOSING.fullmatch(frame)) for frame in refused] == [False, True]
-    operations = MemoryNode().node.registry.operations
+    operations = MemoryNode().node.core.registry.operations
     # Also try every non-admin command, with "1" for each required argument.
     others = [
         " ".join([one.word, *("1" for argument in one.arguments if argument.default is None)])

@@ -14,18 +14,18 @@ from twisted.python.failure import Failure
 
 from nuntwist.app.execution.database import Database
 from nuntwist.app.execution.executor import Execution, Executor, NotStarted
+from nuntwist.operations.core import Core
 from nuntwist.operations.in_process.local_driver import CallFromThread, ThreadDriver
-from nuntwist.server.node import Node
 
 
 class Threads(Executor):
     """The executor of an application that has no application process."""
 
-    def __init__(self, node: Node, call_from_thread: CallFromThread) -> None:
+    def __init__(self, core: Core, call_from_thread: CallFromThread) -> None:
         super().__init__()
         self._call_from_thread = call_from_thread
-        self._scheduler = node.pipeline.scheduler
-        self._counters = node.counters
+        self._scheduler = core.pipeline.scheduler
+        self._counters = core.counters
 
     def start(self, execution: Execution) -> None:
         """Start the thread of a task."""

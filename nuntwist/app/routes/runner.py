@@ -25,7 +25,7 @@ from nuntwist.app.routes.matching import Endpoint, RouteTable
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
-from nuntwist.base.lifecycle import NodePart, wait_while
+from nuntwist.base.lifecycle import FeaturePart, wait_while
 from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.server.node import Node
 
@@ -63,7 +63,7 @@ class _RouteLimiter(FairLimiter):
         return sum(execution.address == address for execution in self._executor.abandoned)
 
 
-class Routes(NodePart):
+class Routes(FeaturePart):
     """The routes of all applications of a node.
 
     :param executors: run the functions, by the name of their database.
@@ -73,11 +73,12 @@ class Routes(NodePart):
     def __init__(self, node: Node, executors: Mapping[bytes, Executor]) -> None:
         self.table = RouteTable(node.apps)
         self._requests = node.local_requests
-        self._clock = node.clock
+        core = node.core
+        self._clock = core.clock
         self._executors = executors
         self._limiters = {name: _RouteLimiter(executors[name], self._clock) for name in node.apps}
-        self._calls = node.plugin_calls
-        self._buckets = TokenBuckets(self._clock, node.limits.rate_buckets)
+        self._calls = core.plugin_calls
+        self._buckets = TokenBuckets(self._clock, core.limits.rate_buckets)
         self._running: dict[Execution, _Call] = {}
         self.is_stopping = False
 

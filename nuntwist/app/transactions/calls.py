@@ -44,9 +44,10 @@ class TransactionRunner:
     def __init__(self, node: Node) -> None:
         self.apps: Mapping[bytes, App] = node.apps
         self.fatal_calls = FatalCalls()
-        self._reads = node.reads
-        self._writer = node.writer
-        self._calls = node.plugin_calls
+        core = node.core
+        self._reads = core.reads
+        self._writer = core.writer
+        self._calls = core.plugin_calls
         self._slow_log = LogThrottle()
         # Export zeros from the start, or Prometheus would miss the first error of each function.
         for database, app in self.apps.items():
@@ -59,7 +60,7 @@ class TransactionRunner:
             }
             for kind, names in kinds.items():
                 for name in names:
-                    node.counters.functions[database, kind, name] = FunctionTotals()
+                    core.counters.functions[database, kind, name] = FunctionTotals()
 
     @operation(Needs.DATABASE, writes=True)
     def call(self, session: Session, name: bytes, value: bytes) -> Written | Error:

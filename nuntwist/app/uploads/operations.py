@@ -11,7 +11,7 @@ from secrets import token_hex
 from typing import Final
 from urllib.parse import quote
 
-from msgspec import json
+from msgspec import Struct, json
 
 from nuntwist.access.policy import Action
 from nuntwist.access.rules import value_checks
@@ -28,15 +28,15 @@ from nuntwist.database.file_records import (
 )
 from nuntwist.database.json_values import to_text
 from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
+from nuntwist.files.attachments import check_file, merge_upload, value_to_keep
 from nuntwist.files.signing import ticket_of, url_signature
 from nuntwist.operations.common import selected
-from nuntwist.operations.writes.attachments import check_file, merge_upload, value_to_keep
 from nuntwist.operations.writes.growth import Cost
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import Writer
 from nuntwist.protocol.calls.call import Needs, operation
 from nuntwist.protocol.calls.requests import Write
-from nuntwist.protocol.calls.results import FileUrl, Written
+from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
 
 CHUNK_BYTES: Final = 1 << 20
@@ -47,6 +47,18 @@ URL_SECONDS: Final = 3_600
 """A download URL stays the same for this long, and works for as long again."""
 _TICKET_URL: Final = re.compile(rb"/([0-9a-f]{32})\?ticket=([0-9a-f]{32})\Z")
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,32}/[\w.+-]{1,96}", re.ASCII)
+
+
+class FileUrl(Struct):
+    """The path at which a key's ``file`` is served until ``expires``, in seconds since 1970.
+
+    :ivar checksum: lets a client verify a file that it reads in ranges; empty if there is none.
+    """
+
+    url: str
+    expires: int
+    file: dict[str, object]
+    checksum: str
 
 
 @dataclass(eq=False)

@@ -55,9 +55,10 @@ class UploadQuotas:
     def __init__(self, node: Node, uploads: UnfinishedUploads) -> None:
         self.files = node.files
         self.uploads = uploads
-        self.limits = node.limits
-        self.counters = node.counters
-        self.clock = node.clock
+        core = node.core
+        self.limits = core.limits
+        self.counters = core.counters
+        self.clock = core.clock
         self._quota_log = LogThrottle()
 
     def check(

@@ -14,7 +14,7 @@ from msgspec import json
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from nuntwist.base.lifecycle import NodePart
+from nuntwist.base.lifecycle import FeaturePart
 from nuntwist.commit.journal import Journal
 from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CommandError, StorageUnavailable, shorten, storage_unavailable
@@ -29,7 +29,7 @@ from nuntwist.storage.backups.transfers import Transfers
 
 
 @dataclass(eq=False)
-class Archives(NodePart):
+class Archives(FeaturePart):
     """The commands that transfer databases in chunks.
 
     :param begin_restore: creates a restore, given its mode and the names of the databases to

@@ -23,11 +23,12 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.database.link_state import DIAL_PREFIX
 from nuntwist.errors import CommandError, ErrorKind, shorten
 from nuntwist.links.crdt import CrdtEntry, ranked
+from nuntwist.links.results import Candidate, ConflictList, SiteConflict
 from nuntwist.links.service import Links
 from nuntwist.links.site import record_of
 from nuntwist.operations.common import depends_on_all, named, refuse_if_dropped, selected
 from nuntwist.protocol.calls.call import Needs, operation
-from nuntwist.protocol.calls.results import Candidate, ConflictList, SiteConflict, Written
+from nuntwist.protocol.calls.results import Written
 from nuntwist.sessions.session import Session
 
 ALL: Final = b"all"

@@ -25,8 +25,8 @@ from nuntwist.database.database import SIGNED
 from nuntwist.database.queries.query import IndexQuery
 from nuntwist.errors import ALREADY_LOGGED, CommandError, Error, ErrorKind
 from nuntwist.operations.common import shown, standing_of
-from nuntwist.operations.plugins.commands import PLUGIN_OPERATION
 from nuntwist.operations.refused import PLUGIN_FAILED, REFUSED
+from nuntwist.pipeline.registry import PLUGIN_OPERATION
 from nuntwist.protocol.calls.call import Call, Needs, operation
 from nuntwist.protocol.calls.requests import Credentials, Write
 from nuntwist.protocol.calls.results import Refusal, RefusalList

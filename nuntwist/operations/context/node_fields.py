@@ -14,8 +14,7 @@ from nuntwist.database.database import StoredDatabase
 from nuntwist.database.file_records import FILE_FIELD
 from nuntwist.database.json_values import parsed, plain_field
 from nuntwist.errors import CommandError, ErrorKind, UsageError
-from nuntwist.operations.writes.attachments import file_field
-from nuntwist.operations.writes.plan import Author
+from nuntwist.operations.writes.plan import Author, file_field
 from nuntwist.protocol.calls.requests import StagedSet, Write
 
 

@@ -21,8 +21,7 @@ from nuntwist.database.queries.overlay import IndexOverlay
 from nuntwist.database.queries.query import Selection
 from nuntwist.errors import SORTING, CommandError, Error, ErrorKind
 from nuntwist.operations.context.changed_keys import ChangedKeys
-from nuntwist.operations.writes.attachments import Attachment, file_field
-from nuntwist.operations.writes.plan import Author, ValidatorTime
+from nuntwist.operations.writes.plan import Attachment, Author, ValidatorTime, file_field
 from nuntwist.operations.writes.rule_checks import with_node_fields
 from nuntwist.operations.writes.validators import Validators
 from nuntwist.protocol.calls.requests import StagedSet, Write

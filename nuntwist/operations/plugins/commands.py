@@ -22,7 +22,7 @@ from nuntwist.operations.reads import Reads
 from nuntwist.operations.writes.conventions import CONVENTIONS
 from nuntwist.operations.writes.plan import Author
 from nuntwist.operations.writes.writer import Writer
-from nuntwist.pipeline.registry import Registry
+from nuntwist.pipeline.registry import PLUGIN_OPERATION, Registry
 from nuntwist.plugin_arguments.proposed_write import text_of_plugin_value
 from nuntwist.protocol.calls.call import DeclaredOperation, Needs
 from nuntwist.protocol.calls.results import Written
@@ -30,8 +30,6 @@ from nuntwist.protocol.classic.commands import plugin_command
 from nuntwist.protocol.jsonrpc.methods import plugin_method
 from nuntwist.sessions.session import Session
 
-PLUGIN_OPERATION: Final = "plugin "
-"""Precedes the name of a plugin's command in the names of its operations."""
 _NAME: Final = re.compile(r"[a-z][a-z0-9-]{0,63}")
 _ROUTES: Final = ("events", "hello", "key")
 """Names that plugins cannot use because REST and the TCP port reserve them."""

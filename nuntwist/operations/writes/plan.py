@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
@@ -13,7 +13,8 @@ from nuntwist.access.rules.parser import rules_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.file_records import FileRecord
+from nuntwist.database.file_records import FILE_FIELD, FileRecord
+from nuntwist.database.json_values import parsed
 from nuntwist.errors import Error
 from nuntwist.protocol.calls.requests import Write
 from nuntwist.sessions.session import Session
@@ -79,6 +80,18 @@ class PlannedChange(Struct, gc=False):
     version: int
     lifetime: tuple[int, bytes] = (0, b"")
     write: Write | None = None
+
+
+class Attachment(NamedTuple):
+    """What the node stores in the field ``file`` of a planned value; None removes the field."""
+
+    field: object = None
+
+
+def file_field(text: bytes | None) -> object:
+    """Return the field ``file`` of a stored value; None if it has none."""
+    value = parsed(text) if text else None
+    return value.get(FILE_FIELD) if isinstance(value, dict) else None
 
 
 class ValidatorTime(Struct, gc=False):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Final
 
 from nuntwist.access.policy import Principal
@@ -42,14 +42,16 @@ class _Selected:
 class Validators:
     """The validators of a node, in the order of their plugins."""
 
-    def __init__(self, validators: Iterable[IWriteValidator], calls: PluginCalls) -> None:
-        self._selected = [_Selected(validator) for validator in validators]
+    def __init__(self, calls: PluginCalls) -> None:
+        self.databases: set[bytes] = set()
+        self._selected: list[_Selected] = []
         self._calls = calls
 
-    @property
-    def databases(self) -> frozenset[bytes]:
-        """The names of the databases that have a validator; the empty name stands for all."""
-        return frozenset(selected.database for selected in self._selected)
+    def add(self, validator: IWriteValidator) -> None:
+        """Add a validator, which runs after the earlier ones. Call this before recovery."""
+        selected = _Selected(validator)
+        self._selected.append(selected)
+        self.databases.add(selected.database)
 
     def run(
         self,

@@ -46,11 +46,11 @@ class AccountsCheck(ServicePart):
 
     def _has_inherited_users(self) -> bool:
         service = self._service
-        bucket = service.node.snapshots.bucket
+        bucket = service.node.core.snapshots.bucket
         # A node that reads the prefix of another one is a copy, and replaces nothing.
         if bucket is None or bucket.source is not bucket.target:
             return False
-        database = service.node.catalogue.by_name.get(service.config.app_database.encode())
+        database = service.node.core.catalogue.by_name.get(service.config.app_database.encode())
         entry = None if database is None else database.find(RULES_KEY)
         if database is None or entry is None or entry[INDEX] > service.inherited_index:
             return False

@@ -153,16 +153,16 @@ class FirstRules(ServicePart):
     def why_not_ready(self) -> str | None:
         if self._has_database.called:
             return None
-        obstacle = self._service.node.replica_set.why_unavailable()
+        obstacle = self._service.node.core.replica_set.why_unavailable()
         return "the database has no rules yet" if obstacle is None else obstacle.reason
 
     def _continue_start(self) -> None:
-        replica_set = self._service.node.replica_set
+        replica_set = self._service.node.core.replica_set
         if replica_set.not_serving() is not None:
             return
         self._postgres.stored_set.close()
         is_primary = replica_set.view().state == "primary"
-        journal = self._service.node.journal
+        journal = self._service.node.core.journal
         if not self._lacks_first_rules():
             # Only a primary has entries that are not committed, and may still be lost.
             if journal.committed >= self._first_rules_index or not is_primary:
@@ -175,7 +175,7 @@ class FirstRules(ServicePart):
         config = self._service.config
         if config.deploy_rules == "off":
             return False
-        database = self._service.node.catalogue.by_name.get(config.app_database.encode())
+        database = self._service.node.core.catalogue.by_name.get(config.app_database.encode())
         if database is None:
             return True
         return parser.text_of(database) is None and database.value(HAD_RULES_KEY) is None
@@ -183,18 +183,19 @@ class FirstRules(ServicePart):
     def _store_first_rules(self) -> None:
         name = self._service.config.app_database
         node = self._service.node
+        core = node.core
         try:
             rules = parser.parse(self._rules_text)
-            database = node.catalogue.by_name.get(name.encode())
+            database = core.catalogue.by_name.get(name.encode())
             if database is None:
-                database = create_database(node, name)
-            node.rules.store(database, self._rules_text, rules)
+                database = create_database(core, name)
+            core.rules.store(database, self._rules_text, rules)
         except CommandError as error:
             self._start_timer.stopService()
             self._service.abort(f"{RULES_FILE} cannot be deployed: {str(error).rstrip('.')}.")
             return
-        node.pipeline.batches.commit()
-        self._first_rules_index = node.journal.index
+        core.pipeline.batches.commit()
+        self._first_rules_index = core.journal.index
         _logger.info("stored the first rules, from {file}", file=RULES_FILE)
 
 
@@ -211,11 +212,11 @@ class InstanceWarnings(ServicePart):
             self._service.add_child(Timer(self._service.clock, CHECK_SECONDS, check))
 
     def _warn_of_unreachable_primary(self) -> None:
-        view = self._service.node.replica_set.view()
+        view = self._service.node.core.replica_set.view()
         # If PostgreSQL responds and the primary were gone, this instance would have replaced it.
         is_cut_off = view.primary is None and view.stopped is None
         # The status warns of a slow PostgreSQL, with which that takes longer.
-        is_cut_off = is_cut_off and not self._service.node.replica_set.warnings()
+        is_cut_off = is_cut_off and not self._service.node.core.replica_set.warnings()
         self._checks_without_primary = self._checks_without_primary + 1 if is_cut_off else 0
         if self._checks_without_primary == UNREACHABLE_CHECKS:
             _logger.error(

@@ -93,7 +93,7 @@ class AccountsPart(ServicePart):
             self._listener,
             service.reactor,
             service.clock,
-            service.node.counters,
+            service.node.core.counters,
             self._may_start,
         )
         self._accounts.startService()
@@ -101,7 +101,7 @@ class AccountsPart(ServicePart):
     def _may_start(self) -> bool:
         # An instance with another cluster secret, or on a PostgreSQL that has lost its data, must
         # neither migrate the accounts nor create new ones.
-        return not self._is_instance or self._service.node.replica_set.not_serving() is None
+        return not self._is_instance or self._service.node.core.replica_set.not_serving() is None
 
     async def become_ready(self) -> None:
         has_started = await self._accounts.first_start

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Final, Literal
 
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType, structs
 
+from nuntwist.database.jobs import JobState
 from nuntwist.errors import wrong_parameters
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.requests import (
@@ -15,7 +16,6 @@ from nuntwist.protocol.calls.requests import (
     Write,
     session_name,
 )
-from nuntwist.protocol.calls.results import JobState
 from nuntwist.protocol.jsonrpc.queries import MISSING, QueryParams
 
 MAX_SESSIONS: Final = 200

@@ -7,39 +7,39 @@ from dataclasses import replace
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.server.node import Node
+from nuntwist.operations.core import Core
 from nuntwist.sessions.session import Session
 from nuntwist.storage.snapshots.cleaning import clean_log, wait_until_visible
 
 
-def clean_workers_too(node: Node, clean_workers: Callable[[int], Deferred[int]]) -> None:
+def clean_workers_too(core: Core, clean_workers: Callable[[int], Deferred[int]]) -> None:
     """Make the command ``oplog-clean`` also clean the workers' files. That happens only if the
     command asks for the whole log to be removed (``keep`` is 0).
 
     :param clean_workers: calls :func:`clean_worker` in each worker, and adds up the results.
     """
-    operation = node.registry.operations["oplog_clean"]
+    operation = core.registry.operations["oplog_clean"]
 
     async def clean(session: Session, keep: int) -> int:
         freed: int = await operation.run(session, keep)
         if keep == 0:
-            freed += await clean_workers(node.catalogue.admin.saved_index)
+            freed += await clean_workers(core.catalogue.admin.saved_index)
         return freed
 
-    node.registry.operations["oplog_clean"] = replace(
+    core.registry.operations["oplog_clean"] = replace(
         operation, run=lambda session, keep: Deferred.fromCoroutine(clean(session, keep))
     )
 
 
-async def clean_worker(node: Node, index: int) -> int:
+async def clean_worker(core: Core, index: int) -> int:
     """Purge a worker's log and snapshots of all values removed or replaced up to a log index.
 
     :return: the number of bytes that were removed from its log.
     :raise CommandError: if the worker does not reach the log index, or cannot write its snapshots.
     """
-    scheduler = node.pipeline.scheduler
-    await wait_until_visible(node.journal, scheduler, index)
+    scheduler = core.pipeline.scheduler
+    await wait_until_visible(core.journal, scheduler, index)
     # Take full snapshots, because an older full snapshot may still contain removed values. The
     # command `snapshot true`, which would replace it, runs only in the main process.
-    await node.snapshots.take_for_client(list(node.catalogue.by_id.values()), whole=True)
-    return await clean_log(node.journal, scheduler, node.snapshots, node.catalogue.admin)
+    await core.snapshots.take_for_client(list(core.catalogue.by_id.values()), whole=True)
+    return await clean_log(core.journal, scheduler, core.snapshots, core.catalogue.admin)

@@ -17,11 +17,11 @@ from nuntwist.access.policy import Principal
 from nuntwist.operations.admin.archives import Archives
 from nuntwist.operations.admin.cluster import Cluster
 from nuntwist.operations.admin.status import StatusOperations
+from nuntwist.operations.core import Core
 from nuntwist.operations.in_process.local_session import LocalSession
 from nuntwist.pipeline.registry import Registry
 from nuntwist.protocol.calls.call import Call
 from nuntwist.protocol.calls.requests import Concern
-from nuntwist.server.node import Node
 from nuntwist.server.workers.channel import Channel
 from nuntwist.sessions.session import Session
 
@@ -64,7 +64,7 @@ class _RelayedSession(LocalSession):
 
 
 def run_relayed(
-    node: Node,
+    core: Core,
     name: str,
     database: bytes | None,
     arguments: tuple[Any, ...],
@@ -77,11 +77,11 @@ def run_relayed(
     :param concern: the write concern of the client; ``linearizable`` is its read concern.
     :return: fires with the result or the Error.
     """
-    local = _RelayedSession(node.pipeline, "a worker")
+    local = _RelayedSession(core.pipeline, "a worker")
     local.outcome = Deferred()
     local.session.identity.authenticate(Principal(admin=True))
-    local.session.identity.select(node.catalogue.by_name.get(database or b""))
+    local.session.identity.select(core.catalogue.by_name.get(database or b""))
     local.session.set_concerns(concern, linearizable)
     local.send(Call(name, arguments, "relayed"))
-    node.pipeline.session_manager.finish(local.session)
+    core.pipeline.session_manager.finish(local.session)
     return local.outcome

@@ -24,7 +24,7 @@ from twisted.logger import Logger
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Epoch
 from nuntwist.errors import CommandError
-from nuntwist.server.node import Node
+from nuntwist.operations.core import Core
 
 START_SECONDS: Final = 0.05
 """How often a starting worker compares its log with that of the main process."""
@@ -50,13 +50,13 @@ class HistorySummary(NamedTuple):
     is_serving: bool
 
 
-def summarize(node: Node, asked: int = 0) -> HistorySummary:
+def summarize(core: Core, asked: int = 0) -> HistorySummary:
     """Describe the committed log of a process.
 
     :param asked: the log index whose epoch the other process wants to know.
     """
-    journal = node.journal
-    replica_set = node.replica_set
+    journal = core.journal
+    replica_set = core.replica_set
     # Compare only committed entries, because a normal failover may replace the others.
     index = min(journal.committed, journal.index)
     return HistorySummary(
@@ -82,7 +82,7 @@ class SameHistory:
     :param end: is called when the worker must stop serving clients at once.
     """
 
-    node: Node
+    core: Core
     ask_main: Callable[[int], Deferred[HistorySummary]]
     admit: Callable[[], None]
     end: Callable[[], None]
@@ -92,10 +92,10 @@ class SameHistory:
         """Let the worker accept clients once its log agrees with the main process's. Then keep
         comparing the two logs, and end the worker if they diverge."""
         await self._wait_for_main()
-        set_id = summarize(self.node).set_id
+        set_id = summarize(self.core).set_id
         # Check the replica set's id right after each full sync. The copy may come from another
         # replica set, whose data must not be served, even briefly.
-        self.node.journal.add_reset_listener(lambda: self._check_set(set_id))
+        self.core.journal.add_reset_listener(lambda: self._check_set(set_id))
         self.admit()
         while not (await self._compare())[1]:
             await deferLater(self.clock, SERVING_SECONDS)
@@ -105,7 +105,7 @@ class SameHistory:
         """Return the main process's log summary, and whether the two logs have diverged: they
         belong to different replica sets, or have different epochs at the same log index."""
         while True:
-            before = summarize(self.node)
+            before = summarize(self.core)
             try:
                 main = await self.ask_main(before.committed)
                 break
@@ -113,7 +113,7 @@ class SameHistory:
                 # The main process does not respond, so retry later. If it has exited, this worker
                 # is about to exit too.
                 await deferLater(self.clock, SERVING_SECONDS)
-        now = summarize(self.node, main.committed)
+        now = summarize(self.core, main.committed)
         pairs = (
             (main.set_id, now.set_id),
             (main.asked_epoch, before.epoch),
@@ -129,7 +129,7 @@ class SameHistory:
             # Wait for a fixed commit index of the main process. A busy main process is always
             # ahead, so its latest index might never be reached.
             goal = goal or main
-            here = summarize(self.node, goal.committed)
+            here = summarize(self.core, goal.committed)
             if here.committed >= goal.committed:
                 has_goal = goal.epoch in (None, here.asked_epoch)
                 if has_goal and here.is_serving and main.is_serving and not is_other:
@@ -144,7 +144,7 @@ class SameHistory:
             await deferLater(self.clock, START_SECONDS)
 
     def _check_set(self, set_id: int) -> None:
-        if _differ(set_id, summarize(self.node).set_id):
+        if _differ(set_id, summarize(self.core).set_id):
             self._leave()
 
     def _leave(self) -> None:

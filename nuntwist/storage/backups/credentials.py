@@ -22,7 +22,7 @@ from nuntwist.database.database import (
 )
 from nuntwist.database.ranges import range_of, union
 from nuntwist.database.versions import version_of
-from nuntwist.storage.backups.validation import printable
+from nuntwist.operations.writes.foreign_entries import printable
 
 if TYPE_CHECKING:
     from nuntwist.pipeline.state_machine import StateMachine

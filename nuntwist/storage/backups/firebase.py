@@ -31,7 +31,8 @@ from nuntwist.base.text import NotText
 from nuntwist.database.json_errors import TOO_DEEP, mark_halves, marked_cause, unmarked
 from nuntwist.database.json_values import parsed, raw_fields, to_text, writable_key_of
 from nuntwist.errors import CommandError, NodeError
-from nuntwist.storage.backups.validation import WrongEntry, entry, printable
+from nuntwist.operations.writes.foreign_entries import WrongEntry, printable
+from nuntwist.storage.backups.validation import entry
 
 MAX_EXPORT: Final = 4 << 30
 """The maximum size of an export after decompression, in bytes. It is held in memory."""

@@ -244,8 +244,8 @@ class Nodes(MemorySet):
         for place, node in self.nodes.items():
             counted += sum(map(len, self.disks[place].contents.values()))
             counted += node.policy.input_memory.total + node.policy.output_memory.total
-            counted += node.node.catalogue.memory.used + node.node.indexes._size
-            counted += node.node.pipeline.subscriptions.total
+            counted += node.core.catalogue.memory.used + node.core.indexes._size
+            counted += node.core.pipeline.subscriptions.total
             counted += self.members[place].services.forwarding.forwarder._size
         for socket in self.sockets:
             if socket.is_open and socket.protocol.session is not None:

@@ -186,7 +186,7 @@ class _Visitors:
             socket.resumeProducing()
             socket.unsent = memoryview(b"")
             self._send(socket, [None])
-        self.nodes.run(self.nodes.roles["primary"].node.limits.presence_grace + 1.0)
+        self.nodes.run(self.nodes.roles["primary"].core.limits.presence_grace + 1.0)
 
     def _write(self, template: str, rule: dict[str, Any]) -> None:
         self.nodes.phase = f"writes of {template}"

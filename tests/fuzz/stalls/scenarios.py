@@ -24,7 +24,7 @@ RULES: Final = {
     "chat": (ROOT / "examples/chat/rules.toml").read_text() + _ARRAY_RULES,
 }
 TEMPLATES: Final = {name: tomllib.loads(text)["keys"] for name, text in RULES.items()}
-METHODS: Final = MemoryNode().node.registry.methods
+METHODS: Final = MemoryNode().node.core.registry.methods
 FLOODS: Final = 5
 _SCENARIO_SIZES: Final[dict[str, tuple[Any, ...]]] = {
     "users": (1, 8, 64, 200, 600),

@@ -95,6 +95,6 @@ def test_seeds_are_repeatable_and_reach_every_method() -> None:
         assert scenario == scenario_of(f"{number}.1")
         examples |= {flood.method: Requests(scenario, flood) for flood in scenario.floods}
     user = User(SMALL, 0, id="ann", token="")
-    for name, method in MemoryNode().node.registry.methods.items():
+    for name, method in MemoryNode().node.core.registry.methods.items():
         required = {word for word in method.takes.split() if not word.startswith("[")}
         assert required <= examples[name].params(user, 0).keys()

@@ -169,9 +169,9 @@ class Place:
             silence,
         )
         _places.append(self)
-        self.policy = ConnectionPolicy(self.node.node.counters, reactor)
+        self.policy = ConnectionPolicy(self.node.core.counters, reactor)
         self.factory = TcpFactory(
-            self.node.node.pipeline, self.policy, self.peering.accept, certified
+            self.node.core.pipeline, self.policy, self.peering.accept, certified
         )
 
     @pytest_twisted.inlineCallbacks
@@ -290,7 +290,7 @@ def test_nodes_connect_to_each_other_and_keep_one_connection_per_pair(
             connection.send(Vote(place.number))
     yield until(lambda: all(len(place.messages) == 2 for place in places), "messages")
     # A peer connection is not counted as a client.
-    assert all(place.node.node.counters.connections == 0 for place in places)
+    assert all(place.node.core.counters.connections == 0 for place in places)
     assert not any(place.factory.clients for place in places)
     assert [reason for reason in reasons(logged) if "has been silent" not in reason] == []
     yield close_all(places)
@@ -604,7 +604,7 @@ def test_a_node_without_a_valid_certificate_is_refused_and_both_sides_log_it(
     else:
         assert refusals(logged)[0].startswith("no certificate: ")
         assert "links need a certificate that NUN_PEER_CA has signed" in reason
-    assert second.node.node.counters.nodes_refused >= 1
+    assert second.node.core.counters.nodes_refused >= 1
     yield close_all([first, second])
 
 

@@ -20,7 +20,7 @@ def block():
 
 def observe(event):
     if event.get("stack", "").startswith("__main__.block:"):
-        print(service.node.counters.slow_steps)
+        print(service.node.core.counters.slow_steps)
         reactor.stop()
 
 ports = dict.fromkeys(["tcp_endpoints", "websocket_endpoints", "http_endpoints"], ("127.0.0.1:0",))

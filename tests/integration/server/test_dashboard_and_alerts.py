@@ -51,9 +51,11 @@ def nodes() -> list[MemoryNode]:
     members = MemorySet()
     members.run(10.0)
     primary = members.nodes[members.primary()]
-    primary.node.snapshots.take_changed()
+    primary.node.core.snapshots.take_changed()
     members.run(1.0)
-    primary.node.counters.note_refusal(b"d", {"template": "a/{b}", "action": "read"}, "forbidden")
+    primary.node.core.counters.note_refusal(
+        b"d", {"template": "a/{b}", "action": "read"}, "forbidden"
+    )
     primary.monitoring.host = lambda: host_metrics(str(ROOT), {"NUN_WS_ADDR": 1.0})
     world = World()
     main, ship = world.site("main"), world.site("ship")

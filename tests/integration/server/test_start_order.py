@@ -35,7 +35,7 @@ STEPS = {
     "record_accepted_losses": {"instance"},
     "FastLoop.install": OWN_PROCESS,
     "TimeLimit.start": OWN_PROCESS,
-    "Node.start": ALL,
+    "Core.start": ALL,
     # The reactor runs.
     "SIGHUP": PROGRAMS,
     "AppSupervisor.start_spawning": OWN_PROCESS,
@@ -50,10 +50,10 @@ STEPS = {
     # The stop begins.
     "STOPPING=1": PROGRAMS,
     "AppSupervisor.stop_spawning": OWN_PROCESS,
-    "Node.finish": ALL,
+    "Core.finish": ALL,
     "ClientPorts.disconnect_clients": ALL,
     "AccountsService.stopService": SERVED,
-    "Node.stop": ALL,
+    "Core.stop": ALL,
     "AppSupervisor.stop": OWN_PROCESS,
     "Snapshotter.take_last": ALL - {"worker"},
     "TimeLimit.stop": OWN_PROCESS,

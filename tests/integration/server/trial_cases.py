@@ -100,7 +100,7 @@ class EmbeddedNodeTests(TestCase):
             self.node(tcp_endpoints=[address], replicate_addresses=addresses)
             for address in addresses
         ]
-        while any(service.node.replica_set.not_serving() for service in services):
+        while any(service.node.core.replica_set.not_serving() for service in services):
             await deferLater(reactor, 0.05)
         await self.write(services[2])
 

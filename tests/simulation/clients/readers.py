@@ -68,7 +68,7 @@ class QueryReader:
         """Return the highest log index that any node has both committed and applied."""
         set_id = self._cluster.invariants.promises.set_id
         nodes = [node for node in self._cluster.nodes if node.running and node.set_id == set_id]
-        journals = [node.node.journal for node in nodes]
+        journals = [node.core.journal for node in nodes]
         return max((min(journal.committed, journal.index) for journal in journals), default=0)
 
     def _on_response(self, query: Query, committed: int, outcome: Body | NuntwistError) -> None:

@@ -88,7 +88,7 @@ class Watcher(Client):
     def _cuts(self) -> int:
         if self.plan.keeps_all:
             return 0
-        counters = self.cluster.nodes[self.place - 1].node.counters
+        counters = self.cluster.nodes[self.place - 1].node.core.counters
         return counters.tails_cut + counters.full_syncs
 
     def first(self) -> list[str]:

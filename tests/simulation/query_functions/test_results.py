@@ -167,11 +167,11 @@ class Simulation:
 
     def full_sync(self) -> None:
         node = self.nodes.nodes[self.rng.choice(self.nodes.secondaries())]
-        before = node.node.counters.full_syncs
+        before = node.core.counters.full_syncs
         node.admin("full-sync")
         self.traffic()
         self.settle()
-        assert node.node.counters.full_syncs > before
+        assert node.core.counters.full_syncs > before
 
     def crash(self) -> None:
         old = self.primary

@@ -99,7 +99,7 @@ class Board:
             )
 
     def _observe(self, node: SimulatedNode) -> None:
-        writer: Any = node.node.writer
+        writer: Any = node.core.writer
         writer.write = partial(self._write, node, writer.write)
 
     def _write(
@@ -125,7 +125,7 @@ class Board:
         return outcome
 
     def _check(self, node: SimulatedNode) -> None:
-        journal, database = node.node.journal, database_of(node)
+        journal, database = node.core.journal, database_of(node)
         at = journal.epoch, journal.index
         if database is None or not is_leading(node) or self._checked.get(node) == at:
             return
@@ -150,7 +150,7 @@ def _entries(database: StoredDatabase, key: str) -> list[CrdtEntry]:
 def _add_rules(primary: SimulatedNode) -> None:
     database = database_of(primary)
     assert database is not None
-    primary.node.writer.write_unchecked(
+    primary.node.core.writer.write_unchecked(
         database, RULES_KEY, stored_form((text_of(database) or "") + RULES)
     )
 

@@ -105,7 +105,7 @@ class Rights:
             )
 
     def _observe(self, site: Site, node: SimulatedNode) -> None:
-        writer: Any = node.node.writer
+        writer: Any = node.core.writer
         writer.write = partial(self._write, site, node, writer.write)
 
     def _write(
@@ -117,7 +117,7 @@ class Rights:
         database: StoredDatabase,
         asked: Sequence[requests.Write],
     ) -> object:
-        key, journal = asked[0].key.decode(), node.node.journal
+        key, journal = asked[0].key.decode(), node.core.journal
         had, outcome = _has(database, key), usual(author, database, asked)
         if not (key.startswith("org/") and isinstance(outcome, Written)):
             return outcome
@@ -138,7 +138,7 @@ class Rights:
         return outcome
 
     def _check(self, node: SimulatedNode) -> None:
-        journal = node.node.journal
+        journal = node.core.journal
         if not is_leading(node) or self._checked.get(node) == (journal.epoch, journal.index):
             return
         self._checked[node] = journal.epoch, journal.index
@@ -157,7 +157,7 @@ class Rights:
 def _is_due(key: str, change: Change, node: SimulatedNode) -> bool:
     """Whether every site must apply a change of rights before it shows ``key``, which ``node`` is
     writing now."""
-    journal = node.node.journal
+    journal = node.core.journal
     is_there = change.at <= journal.index and journal.oplog.epoch_at(change.at) == change.epoch
     is_ban = change.key.startswith(BAN) and not key.startswith(BAN)
     is_ahead = key.startswith(DOCUMENT) or change.is_removal or is_ban

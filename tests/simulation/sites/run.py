@@ -367,7 +367,7 @@ class SitesRun:
     def _check_nothing_overdue(self, key: str) -> None:
         for site in self._sites:
             due = next_deadline(record_of(self._database(site), key.encode()).entries)
-            if 0 < due / 1e3 < self._primary(site).node.clock.wall() - OVERDUE_SECONDS:
+            if 0 < due / 1e3 < self._primary(site).node.core.clock.wall() - OVERDUE_SECONDS:
                 raise Violation(f"a write of {key} has not expired at site {site.number}")
 
     # -- conditions --------------------------------------------------------------------------

@@ -89,7 +89,7 @@ class Scene(Site):
     def __init__(self, rules: str = RULES) -> None:
         self.web = Web()
         super().__init__(rules, MemoryNode(fetch=self.web.fetch))
-        self.counters, self.advance = self.node.node.counters, self.node.clock.advance
+        self.counters, self.advance = self.node.core.counters, self.node.clock.advance
 
     def login(self, text: str) -> Any:
         return self.node.page().call("login", database="d", token=text)

@@ -21,9 +21,9 @@ class RemoteOwners:
     def __init__(self, count: int, clock: HeapClock | None = None) -> None:
         self.node = MemoryNode(clock=clock)
         self.node.admin("create-db d t")
-        self.database = self.node.node.catalogue.by_name[b"d"]
+        self.database = self.node.core.catalogue.by_name[b"d"]
         self.reachable: set[bytes] | None = {OTHER_NODE}
-        self.node.node.presence._reachable = lambda: self.reachable
+        self.node.core.presence._reachable = lambda: self.reachable
         for number in range(count):
             self.write(number)
             if number % 1_000 == 0:
@@ -35,7 +35,7 @@ class RemoteOwners:
         ``address``."""
         key = b"online/%d" % number
         lifetime = StoredLifetime(version=1, expires=0, owner=b"%032x@%b" % (number, address))
-        change = self.node.node.state.change
+        change = self.node.core.state.change
         change(self.database, SET, key, b"1", version=1)
         change(self.database, SET, LIFETIME_PREFIX + key, lifetime.encode())
 

@@ -11,6 +11,7 @@ from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import VALUE, VERSION
 from nuntwist.base.metrics import NodeInfo
+from nuntwist.operations.core import Core
 from nuntwist.server.node import Node
 from nuntwist.storage.oplog.flushed_index import forget_flushed
 from nuntwist.storage.oplog.log import FileOplog
@@ -53,13 +54,14 @@ def recover(files: SimulatedFiles) -> list[int | Failure]:
     oplog.open()
     storage.open()
     rng = random.Random(1)
-    node = Node(
+    core = Core(
         info=NodeInfo("127.0.0.1:3014", b"nun", b"nun-pwd", 0),
         oplog=oplog,
         storage=storage,
         secrets=ScryptSecrets(maybeDeferred, rng.randbytes, log_n=1),
         clock=HeapClock(),
     )
+    node = Node(core)
     outcome: list[int | Failure] = []
     maybeDeferred(node.recover, files).addBoth(outcome.append)
     return outcome
@@ -74,14 +76,14 @@ def state(node: MemoryNode) -> State:
             for op in shard.values()
             if op[VALUE] is not None and op[6] != b"$connections"
         }
-        for database in node.node.catalogue.by_id.values()
+        for database in node.core.catalogue.by_id.values()
     }
 
 
 def snapshot(node: MemoryNode) -> None:
     """Snapshot the changed databases, as the periodic snapshot timer does."""
     outcome: list[object] = []
-    node.node.snapshots.take_changed().addBoth(outcome.append)
+    node.core.snapshots.take_changed().addBoth(outcome.append)
     node.settle()
     assert outcome == [None]
 

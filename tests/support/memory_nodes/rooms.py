@@ -63,7 +63,7 @@ class Rooms(Site):
 
     def __init__(self) -> None:
         super().__init__(RULES, MemoryNode(plugins=[chat()]))
-        self.subscriptions = self.node.node.pipeline.subscriptions
+        self.subscriptions = self.node.core.pipeline.subscriptions
 
     def remove(self, key: str) -> None:
         """Remove a key with the database's token."""

@@ -28,7 +28,7 @@ def attach(
     """Give a key a file, and return its id."""
     page = page or node.page("d", "t")
     file_id = upload(node, page, key, data)
-    receipt = receipt_of(node.node.catalogue.by_name[b"d"], file_id, Checksum().extended(data).text)
+    receipt = receipt_of(node.core.catalogue.by_name[b"d"], file_id, Checksum().extended(data).text)
     assert "version" in page.call("set", key=key, value={"file": {"receipt": receipt}})
     return file_id
 
@@ -40,7 +40,7 @@ def objects(node: MemoryNode, name: bytes = b"d") -> set[str]:
 
 def content(node: MemoryNode, key: str, name: bytes = b"d") -> bytes | None:
     """Return the bytes of a key's file; None if it has no file."""
-    database = node.node.catalogue.by_name[name]
+    database = node.core.catalogue.by_name[name]
     if (file_id := database.file_of(key.encode())) is None:
         return None
     return node.node.files.store.read(name, file_id, 0, database.files.records[file_id].size)

@@ -12,7 +12,7 @@ def entries(nodes: MemorySet, me: int) -> dict[tuple[int, bytes], tuple[object, 
     """Return the value, version and log index of each replicated key on a node."""
     return {
         (number, op[KEY]): (op[VALUE], op[VERSION], op[INDEX])
-        for number, database in nodes.nodes[me].node.catalogue.by_id.items()
+        for number, database in nodes.nodes[me].node.core.catalogue.by_id.items()
         for shard in database.shards
         for op in shard.values()
         if op[KEY] not in (b"$connections", b"$$token")
@@ -25,7 +25,7 @@ def assert_all_alike(nodes: MemorySet) -> None:
     for me in nodes.ids:
         assert nodes.nodes[me].oplog.last == nodes.nodes[primary].oplog.last
         assert entries(nodes, me) == entries(nodes, primary), me
-        journal = nodes.nodes[me].node.pipeline.journal
+        journal = nodes.nodes[me].node.core.pipeline.journal
         assert (journal.index, journal.visible) == (nodes.nodes[me].oplog.last.index,) * 2
-        for database in nodes.nodes[me].node.catalogue.by_id.values():
+        for database in nodes.nodes[me].node.core.catalogue.by_id.values():
             assert database.last_index <= journal.index

@@ -80,6 +80,6 @@ class EngineSet(QuietSet):
         """Whether there is one primary, and all running nodes serve clients and have the same
         log."""
         nodes = [node.node for node in self.running()]
-        ends = {(node.journal.oplog.last, node.journal.visible) for node in nodes}
-        all_serve = all(node.replica_set.not_serving() is None for node in nodes)
+        ends = {(node.core.journal.oplog.last, node.core.journal.visible) for node in nodes}
+        all_serve = all(node.core.replica_set.not_serving() is None for node in nodes)
         return len(self.primaries()) == 1 and len(ends) == 1 and all_serve

@@ -140,7 +140,7 @@ class Fleet(QuietSet):
 
     def is_ready(self, place: int) -> bool:
         """Whether a node accepts writes."""
-        return self.nodes[place].node.replica_set.why_unavailable() is None
+        return self.nodes[place].node.core.replica_set.why_unavailable() is None
 
     def until_ready(self, *places: int) -> None:
         """Wait until nodes accept writes."""

@@ -42,7 +42,7 @@ def at(nodes: MemorySet, me: int, use: str = "use-db d t") -> LineConnection:
 def until_current(nodes: MemorySet, me: int) -> None:
     """Heal the network, and run until node ``me`` has caught up and serves clients."""
     for _ in range(3_000):
-        if nodes.nodes[me].node.replica_set.not_serving() is None:
+        if nodes.nodes[me].node.core.replica_set.not_serving() is None:
             return
         nodes.heal()
         nodes.run(0.01)
@@ -57,11 +57,11 @@ def forwarder(nodes: MemorySet, me: int) -> Forwarder:
 def executor_of(node: MemoryNode) -> ForwardedCallExecutor:
     """Return an ``ForwardedCallExecutor``, which runs forwarded writes, for a node that is not in a
     replica set."""
-    pipeline = node.node.pipeline
+    pipeline = node.core.pipeline
     return ForwardedCallExecutor(
         pipeline.dispatcher,
         pipeline.idempotency,
-        node.node.catalogue,
+        node.core.catalogue,
         pipeline.journal,
         pipeline.node_state,
         pipeline.scheduler,
@@ -71,7 +71,7 @@ def executor_of(node: MemoryNode) -> ForwardedCallExecutor:
 
 @cache
 def _registry() -> Registry:
-    return MemoryNode().node.registry
+    return MemoryNode().node.core.registry
 
 
 def encoded(text: bytes) -> bytes:

@@ -58,17 +58,17 @@ def whole(node: MemoryNode) -> Whole:
                 if op[INDEX] > 0 and op[VALUE] is not None
             },
         )
-        for number, database in node.node.catalogue.by_id.items()
+        for number, database in node.core.catalogue.by_id.items()
     }
 
 
 def trim(node: MemoryNode) -> None:
     """Take snapshots, and discard all of the log except its last record."""
     done: list[object] = []
-    node.node.snapshots.take_changed().addBoth(done.append)
+    node.core.snapshots.take_changed().addBoth(done.append)
     node.settle()
     assert done == [None]
-    node.node.pipeline.journal.log.trim(node.node.snapshots.trimmable_index(), 0)
+    node.core.pipeline.journal.log.trim(node.core.snapshots.trimmable_index(), 0)
 
 
 def small_pieces(monkeypatch: pytest.MonkeyPatch, flow_limit: int = FLOW_LIMIT) -> None:
@@ -133,18 +133,18 @@ class FullSyncPair:
         self.outgoing: LogSender | None = None
         node = self.primary.node
         self.sender = SyncSender(
-            node.catalogue,
-            node.journal,
-            node.pipeline.scheduler,
-            node.pipeline.batches.commit,
-            node.limits,
+            node.core.catalogue,
+            node.core.journal,
+            node.core.pipeline.scheduler,
+            node.core.pipeline.batches.commit,
+            node.core.limits,
             lambda: NUMBER,
             self._to_secondary,
             self.clock,
             lambda node: None,
         )
-        assert isinstance(node.pipeline.journal.log, ReplicaSetLog)
-        node.pipeline.journal.log.sync_sender = self.sender
+        assert isinstance(node.core.pipeline.journal.log, ReplicaSetLog)
+        node.core.pipeline.journal.log.sync_sender = self.sender
         self.primary.oplog.written = self._written
         self.start()
 
@@ -166,15 +166,15 @@ class FullSyncPair:
         )
         # Some tests make this node the primary. No other member could confirm its writes then, so
         # it must not wait for a majority.
-        self.secondary.node.journal.require_majority(False)
+        self.secondary.node.core.journal.require_majority(False)
         self.following = replica_of(self.secondary.node)
         self.following.stand_by(has_primary=True)
         node = self.secondary.node
         self.installing = installer_of(node, self.files, maybeDeferred)
-        self.schedule = Schedule(node.snapshots, self.clock, 3600.0)
+        self.schedule = Schedule(node.core.snapshots, self.clock, 3600.0)
         self.schedule.startService()
         self.receiver = SyncReceiver(
-            node.pipeline.scheduler,
+            node.core.pipeline.scheduler,
             self.installing,
             self._to_primary,
             self._note_placed,

@@ -166,10 +166,10 @@ class MemorySet:
             fetch=lambda url: self.fetch(url),
         )
         identity = NodeIdentity(files, self.rng)
-        identity.node_id = node.node.info.node_id = me
+        identity.node_id = node.core.info.node_id = me
         self.nodes[me] = node
-        node.node.info.process_id = int(1_000 * self.clock.seconds()) + me
-        node.node.info.address = self._address(me)
+        node.core.info.process_id = int(1_000 * self.clock.seconds()) + me
+        node.core.info.address = self._address(me)
         members = [other for other in self.ids if other not in self.readers]
         config = NodeConfig(
             replicate_addresses=tuple(map(self._address, members)),
@@ -187,7 +187,7 @@ class MemorySet:
         node.replicas = self._replicas[me] = replicas
         self.members[me] = replicas.member
         # No setting changes the timeout of the default write concern.
-        node.node.pipeline.batches.concerns.default = self.concern
+        node.core.pipeline.batches.concerns.default = self.concern
         replicas.start()
         self.clock.callLater(1.0, self._tick, me, oplog)
 

@@ -73,7 +73,7 @@ class MemorySite:
 
     def stop(self) -> None:
         """Stop the node, and close its connections to the other sites."""
-        self.node.node.stop()
+        self.node.core.stop()
         self.world.break_lines(self)
 
     def ask(self, command: str) -> str:
@@ -108,12 +108,12 @@ class MemorySite:
     @property
     def database(self) -> Any:
         """The node's ``Database`` object for ``shop``."""
-        return self.node.node.catalogue.by_name[b"shop"]
+        return self.node.core.catalogue.by_name[b"shop"]
 
     @property
     def index(self) -> int:
         """The log index of the node's last entry."""
-        return self.node.node.journal.index
+        return self.node.core.journal.index
 
     def values(self) -> dict[str, str]:
         """Return the keys that do not begin with ``$``, with their values."""

@@ -217,10 +217,10 @@ def test_a_wrong_token_leaves_the_selection_as_it_was(node: MemoryNode) -> None:
     ],
 )
 def test_resolve_cannot_overwrite_a_reserved_key(node: MemoryNode, key: str, value: str) -> None:
-    before = node.node.catalogue.by_name[b"d"].value(key.encode())
+    before = node.core.catalogue.by_name[b"d"].value(key.encode())
     client = as_user(node, "t")
     client.send(f"set $conflicts_{key}_1 x\nresolve 1 d {key} 5 {value}")
-    after = node.node.catalogue.by_name[b"d"].value(key.encode())
+    after = node.core.catalogue.by_name[b"d"].value(key.encode())
     if key == "$connections":
         before = b"1"
     assert after == before

@@ -29,9 +29,9 @@ class Site:
 
     def __init__(self) -> None:
         node = self.node = MemoryNode()
-        pipeline = node.node.pipeline
-        node.node.provider_keys = mock.Mock(is_accounts_token=lambda text: text == b"valid")
-        accounts = proxy.AccountsProxy(self, node.node, None)
+        pipeline = node.core.pipeline
+        node.core.provider_keys = mock.Mock(is_accounts_token=lambda text: text == b"valid")
+        accounts = proxy.AccountsProxy(self, node.core, None)
         node.monitoring.handlers = [accounts]
         root = HttpResource(pipeline)
         self.http = HttpSite(root, node.policy, node.clock, 1 << 20, pipeline, [accounts])
@@ -142,7 +142,7 @@ def test_an_invalid_response_becomes_502(site: Site, response: bytes) -> None:
     client = site.post()
     site.respond(response)
     assert b" 502 " in client.taken()
-    assert site.node.node.counters.accounts_failed == 1
+    assert site.node.core.counters.accounts_failed == 1
 
 
 @pytest.mark.parametrize("method", ["GET", "POST"])
@@ -174,7 +174,7 @@ def test_a_request_whose_client_has_left_counts_only_if_it_was_forwarded(site: S
     site.node.clock.advance(2 * proxy.TIMEOUT_SECONDS)
     assert len(site.upstream) == proxy.TOKEN_CONNECTIONS // 2 + 1
     assert b" 502 " in waiting.taken()
-    assert site.node.node.counters.accounts_failed == len(site.upstream)
+    assert site.node.core.counters.accounts_failed == len(site.upstream)
     assert all(connection.closed for connection in site.upstream)
     site.upstream.clear()
     client = site.post()
@@ -338,7 +338,7 @@ def test_a_long_queue_that_moves_fast_refuses_nobody(site: Site) -> None:
 
 
 def test_newcomers_are_refused_for_a_while_after_a_renewal_was_postponed(site: Site) -> None:
-    site.node.node.pipeline.scheduler.note_postponed_renewal()
+    site.node.core.pipeline.scheduler.note_postponed_renewal()
     assert b"retry_after_ms" in site.ask(1).taken()
     site.node.clock.advance(10)
     assert not site.ask(1).taken()

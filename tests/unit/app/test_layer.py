@@ -65,7 +65,7 @@ def test_a_deployment_creates_the_database_only_if_it_may(
     (tmp_path / "rules.toml").write_text("")
     service = fake_service(tmp_path, app=str(tmp_path), deploy_rules=mode)
     RulesDeployment(service, creates_database).opened()
-    assert (b"app" in service.node.catalogue.by_name) == (creates_database and mode != "off")
+    assert (b"app" in service.node.core.catalogue.by_name) == (creates_database and mode != "off")
 
 
 def test_a_deployment_is_finished_only_when_its_rules_are_on_the_disk(tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ def test_buffers_share_the_loan_but_take_nothing_from_watches() -> None:
     assert node.policy.output_memory.limit == MINIMUM + LOAN
     node.policy.input_memory.set_size(node.tcp().protocol, MINIMUM + LOAN)
     assert node.policy.output_memory.limit == MINIMUM
-    assert node.node.pipeline.subscriptions.limit == MINIMUM + LOAN * 3 // 4
+    assert node.core.pipeline.subscriptions.limit == MINIMUM + LOAN * 3 // 4
 
 
 def test_growing_data_takes_the_loan_back() -> None:
@@ -35,4 +35,4 @@ def test_growing_data_takes_the_loan_back() -> None:
     for number in range(385):
         assert admin.ask(f"set {number} {'x' * 10_000}") == "ok \n"
     assert node.policy.input_memory.total == 0
-    assert node.node.pipeline.subscriptions.total == 0
+    assert node.core.pipeline.subscriptions.total == 0

@@ -146,7 +146,7 @@ def accounts(running: Running) -> Send:
 
     node = MemoryNode()
     node.policy.trusted = TrustedProxies(["192.168.1.1"])
-    node.site.handlers = [AccountsProxy(Mock(connect=connect), node.node, None)]
+    node.site.handlers = [AccountsProxy(Mock(connect=connect), node.core, None)]
     return lambda address: Client(node, "POST /accounts/token", address=address)
 
 

@@ -38,7 +38,7 @@ def using(node: MemoryNode) -> LineConnection:
 
 
 def database(node: MemoryNode, name: bytes = b"d") -> StoredDatabase:
-    return node.node.catalogue.by_name[name]
+    return node.core.catalogue.by_name[name]
 
 
 def usage(node: MemoryNode) -> DatabaseUsage:
@@ -81,7 +81,7 @@ def test_new_keys_beyond_the_key_quota_are_refused() -> None:
     assert client.ask("set k2 v") == OK
     assert client.ask("set k3 v") == refusal
     assert used_by(node)[0] == 2
-    assert node.node.counters.quota_refusals == 5
+    assert node.core.counters.quota_refusals == 5
 
 
 @pytest.mark.parametrize("chunks", [1, 3])
@@ -138,7 +138,7 @@ def test_the_admin_database_and_new_users_are_exempt_from_the_quota() -> None:
     admin = node.admin("use-db d t")
     assert admin.ask("create-user ana x") == OK
     assert admin.ask("set k v").startswith("error quota")
-    admin.ask(f"use-db $admin {node.node.info.password.decode()}")
+    admin.ask(f"use-db $admin {node.core.info.password.decode()}")
     assert admin.ask("set k v") == OK
 
 
@@ -261,7 +261,7 @@ def test_every_node_tracks_usage_and_the_primary_enforces_the_quota(copied: bool
         database(nodes.nodes[3]).forget(b"k1")
         assert nodes.nodes[3].admin().ask("full-sync") == OK
         nodes.run(2.0)
-        assert nodes.nodes[3].node.counters.full_syncs == 1
+        assert nodes.nodes[3].node.core.counters.full_syncs == 1
     for me in nodes.ids:
         assert used_by(nodes.nodes[me])[0] == 3, me
     nodes.kill(1)

@@ -33,7 +33,7 @@ LIMIT = 50_000
 
 def estimate(node: MemoryNode) -> int:
     """Return the node's estimate, after comparing it with a count of all entries."""
-    catalogue = node.node.catalogue
+    catalogue = node.core.catalogue
     assert catalogue.memory.used == sum(
         len(entry[KEY])
         + len(entry[VALUE] or b"")
@@ -102,7 +102,7 @@ def test_visitors_cannot_use_the_last_tenth_but_can_log_in_and_remove() -> None:
 def test_the_log_warns_once_until_the_data_has_shrunk() -> None:
     node = node_with(room=LIMIT // 5)
     with capturedLogs() as events:
-        MemoryWarning(node.clock, node.node.catalogue).startService()
+        MemoryWarning(node.clock, node.core.catalogue).startService()
         for percent in (85, 79, 81, 74, 79, 82, 83):
             node.admin("use-db d t", "remove big")
             fill(node, room=LIMIT * (100 - percent) // 100)

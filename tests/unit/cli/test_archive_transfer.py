@@ -89,7 +89,7 @@ def test_a_restore_refused_at_any_step_is_reported_and_cleaned_up(
         text = response.removeprefix("empty;").partition(";")[0]
         is_refused(run("-h", "http://b", "restore", FILE), f"http://b refused: {text}.")
         assert net.sent("restore-drop") == (word != "restore-begin")
-    assert fresh.node.catalogue.staged() == []
+    assert fresh.node.core.catalogue.staged() == []
 
 
 def test_an_error_that_only_quotes_already_exists_gets_no_hint(run: Run, net: Network) -> None:

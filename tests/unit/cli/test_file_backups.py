@@ -147,7 +147,7 @@ def test_a_missing_object_is_named_and_stops_a_restore(
     # The advice must also suit restore-app, which has no option --files.
     assert "intact nun-backup-files beside" in run(*B, "restore", "x").err
     assert "is not stored" in restore(fresh.admin(), backup(node))[0]
-    assert b"d" not in fresh.node.catalogue.by_name
+    assert b"d" not in fresh.node.core.catalogue.by_name
     assert run(*B, "restore", "--allow-missing-files", "x").status == 0
     assert fresh.page("d", "t").call("get", key="photos/1")["value"] == {"file": None}
 

@@ -36,7 +36,7 @@ def net(fresh: MemoryNode) -> Network:
 
 
 def names(node: MemoryNode) -> set[bytes]:
-    return set(node.node.catalogue.by_name)
+    return set(node.core.catalogue.by_name)
 
 
 # -- lines -----------------------------------------------------------------------------------------
@@ -54,7 +54,7 @@ def test_json_lines_create_a_new_database_that_needs_a_token(run: Run, fresh: Me
         "empty;value 1\n;value-version 4 x; y\n"
     )
     assert "d : newer" in fresh.admin().ask("debug list-dbs")
-    stored = fresh.node.catalogue.by_name[b"d"].value(b"$$token") or b""
+    stored = fresh.node.core.catalogue.by_name[b"d"].value(b"$$token") or b""
     assert stored.startswith(b"$scrypt$ln=14,")
     is_refused(run(*HERE, *words), "database already exists: d; --force")
 
@@ -106,7 +106,7 @@ def test_tokens_in_clear_are_hashed(run: Run, fresh: MemoryNode) -> None:
     lines = '{"key": "$$token", "value": "tok"}\n{"key": "$$user_ann", "value": "s3cret"}\n'
     Path("x").write_text(lines)
     assert run(*HERE, "import", "--db", "d", "x").status == 0
-    database = fresh.node.catalogue.by_name[b"d"]
+    database = fresh.node.core.catalogue.by_name[b"d"]
     for key in (b"$$token", b"$$user_ann"):
         assert (database.value(key) or b"").startswith(b"$scrypt$ln=14,")
     assert fresh.post("use-db d tok; use-db d ann s3cret") == "empty;empty"
@@ -207,7 +207,7 @@ def test_all_databases_of_a_nundb_directory_are_imported(
     listed = fresh.admin().ask("debug list-dbs")
     assert "other : newer" in listed
     assert "shop : arbiter" in listed
-    hashed = fresh.node.catalogue.by_name[b"shop"].value(b"$$user_ann") or b""
+    hashed = fresh.node.core.catalogue.by_name[b"shop"].value(b"$$user_ann") or b""
     assert hashed.startswith(b"$scrypt$")
     is_refused(run(*HERE, "import", "--nundb-dir", "nundb"), "already exists: other; --force")
 

@@ -65,7 +65,7 @@ def test_restored_and_imported_keys_expire_as_they_would_in_their_source(
 
 
 def test_replayed_keys_keep_their_lifetimes(run: Run, target: MemoryNode) -> None:
-    number, stamp = target.node.catalogue.by_name[b"d"].number, target.node.stamps.next()
+    number, stamp = target.node.core.catalogue.by_name[b"d"].number, target.node.core.stamps.next()
     expires = int(EPOCH_2026 * 1000) + 20_000
     entries = [
         (b"ttl", b"", 4),

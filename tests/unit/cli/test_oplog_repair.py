@@ -245,7 +245,7 @@ def test_a_repaired_member_resyncs_fully_before_it_votes_again(tmp_path: Path) -
     assert BASE in three.disks[3].contents
     three.restart(3)
     assert three.members[3].voter.identity.hard_state.incomplete
-    assert three.nodes[3].node.catalogue.by_name[b"e"].value(b"k") == b"1"
+    assert three.nodes[3].node.core.catalogue.by_name[b"e"].value(b"k") == b"1"
     three.run(10.0)
     assert not three.members[3].voter.identity.hard_state.incomplete
     assert state(three.nodes[3]) == state(three.nodes[1])

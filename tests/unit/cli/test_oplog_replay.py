@@ -15,8 +15,8 @@ __all__ = ["fresh", "net", "node", "run"]
 
 
 def test_replay_writes_the_entries_that_a_failover_discarded(run: Run, node: MemoryNode) -> None:
-    number = node.node.catalogue.by_name[b"e"].number
-    late = node.node.stamps.next()
+    number = node.core.catalogue.by_name[b"e"].number
+    late = node.core.stamps.next()
     node.clock.advance(1.0)
     ops: list[LogEntry] = [
         (b"first", 0, 101, late, SET, number, b"a;b"),

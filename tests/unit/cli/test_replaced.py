@@ -249,7 +249,7 @@ def test_the_option_is_refused_where_nothing_is_kept(run: Run, command: str) -> 
 
 
 def test_a_refused_restore_removes_its_copy(run: Run, node: MemoryNode, place: Path) -> None:
-    node.node.catalogue.memory.room = 0
+    node.core.catalogue.memory.room = 0
     is_refused(run(*A, "restore", "--force", "x"), "does not fit")
     assert list(place.iterdir()) == []
 

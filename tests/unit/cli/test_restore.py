@@ -35,7 +35,7 @@ def test_the_db_option_selects_the_databases_to_back_up_or_restore(
 ) -> None:
     assert run("-h", "http://a", "backup", "--db", "e", "-d", "d", FILE).status == 0
     assert run("-h", "http://b", "restore", "--db", "e", FILE).status == 0
-    assert set(fresh.node.catalogue.by_name) == {b"$admin", b"e"}
+    assert set(fresh.node.core.catalogue.by_name) == {b"$admin", b"e"}
     is_refused(run("-h", "http://b", "restore", "--db", "x", FILE), "no database x; it has e, d.")
 
 
@@ -70,7 +70,7 @@ def test_a_restore_is_refused_if_the_admin_database_holds_keys(run: Run, fresh: 
     fresh.post("use-db $admin nun-pwd; set own v")
     refused = run("-h", "http://b", "restore", FILE)
     is_refused(refused, "http://b refused: database already exists: $admin holds keys; --force")
-    assert set(fresh.node.catalogue.by_name) == {b"$admin"}
+    assert set(fresh.node.core.catalogue.by_name) == {b"$admin"}
 
 
 def test_restore_with_check_verifies_a_file_without_a_node(run: Run, net: Network) -> None:

@@ -106,7 +106,7 @@ def test_missing_restores_no_internal_ephemeral_or_expired_key(run: Run, site: S
     site.node.clock.advance(8)
     site.node.settle()
     assert values(site) == permanent
-    database = site.node.node.catalogue.by_name[b"d"]
+    database = site.node.core.catalogue.by_name[b"d"]
     assert not any(map(database.value, (b"$$note", b"$$user_ana", b"$$rules")))
 
 
@@ -138,7 +138,7 @@ def test_a_restore_does_not_bring_back_revoked_credentials_by_default(
     administer(site, "set-token close new", "drop-user ana", "set-signing-keys close none")
     administer(site, "create-user bob hush", "set-permissions bob r *", "remove orders/1")
     if not is_sorted:
-        site.node.node.catalogue.by_name[b"d"].key_index.discard()
+        site.node.core.catalogue.by_name[b"d"].key_index.discard()
     assert run(*RESTORE, mode, "--discard-replaced").out.splitlines()[2:] == [
         "  d: the permissions of ana",
         "  d: the signing keys",
@@ -146,7 +146,7 @@ def test_a_restore_does_not_bring_back_revoked_credentials_by_default(
         "  d: the user ana",
         "--with-credentials restores them too.",
     ]
-    database = site.node.node.catalogue.by_name[b"d"]
+    database = site.node.core.catalogue.by_name[b"d"]
     assert (database.value(b"orders/1"), database.permissions) == (b"1", {b"bob": b"r *"})
     assert not any(accepted(site, OLD_LOGINS))
     assert all(accepted(site, [{"token": "new"}, {"user": "bob", "token": "hush"}]))
@@ -159,7 +159,7 @@ def test_a_restore_does_not_bring_back_revoked_credentials_by_default(
 def test_a_revocation_or_cancellation_during_a_restore_takes_effect(
     run: Run, site: Site, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
 ) -> None:
-    before = site.node.node.catalogue.by_name[b"d"]
+    before = site.node.core.catalogue.by_name[b"d"]
 
     def copy_then_revoke(state: Any, **arguments: Any) -> Iterator[None]:
         yield from credentials.copy_credentials(state, **arguments)
@@ -170,7 +170,7 @@ def test_a_revocation_or_cancellation_during_a_restore_takes_effect(
     run(*BACKUP)
     monkeypatch.setattr(restore, "copy_credentials", copy_then_revoke)
     assert run(*RESTORE, "--db", "d", "--force").status == int(is_cancelled)
-    assert (site.node.node.catalogue.by_name[b"d"] is before) == is_cancelled
+    assert (site.node.core.catalogue.by_name[b"d"] is before) == is_cancelled
     assert accepted(site, OLD_LOGINS) == [True, False, True]
 
 

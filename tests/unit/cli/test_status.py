@@ -51,7 +51,7 @@ def test_the_rows_combine_the_information_of_all_queried_nodes(three: MemorySet)
 
 def test_workers_have_a_row_even_without_a_connection(three: MemorySet) -> None:
     down, failing = WorkerView("w1", "it is silent", None), WorkerView("w2", None, "no primary")
-    three.nodes[2].node.workers = lambda: [down, failing]
+    three.nodes[2].node.core.workers = lambda: [down, failing]
     first, *_, one, two = rows(three, 2)
     assert one.keys() == first.keys()
     assert column([one, two], "problem") == ["it is silent", "no primary"]
@@ -98,7 +98,7 @@ def test_the_status_is_asked_again_if_the_node_ends_the_session(
     def end_session_and_send(driver: MemoryDriver, message: bytes) -> None:
         if b"cluster-state" in message:
             monkeypatch.undo()
-            node.node.state.end_json_watches()
+            node.core.state.end_json_watches()
         send(driver, message)
 
     monkeypatch.setattr(MemoryDriver, "send", end_session_and_send)

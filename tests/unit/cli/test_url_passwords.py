@@ -135,7 +135,7 @@ def test_a_url_that_takes_a_password_names_the_right_host_or_is_refused_with_the
 
 
 def test_the_audit_log_hides_the_password_of_a_refused_link(node: MemoryNode) -> None:
-    node.node.pipeline.dispatcher.audit = Audit(node.node.catalogue, node.node.registry.operations)
+    node.core.pipeline.dispatcher.audit = Audit(node.core.catalogue, node.core.registry.operations)
     admin = node.admin()
     # In a classic command, a space ends the URL.
     for url in (url for url in urls("ws") if " " not in url):

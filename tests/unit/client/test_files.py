@@ -216,7 +216,7 @@ def test_a_later_call_supersedes_an_upload(
     db.set("photo", {})
     with pytest.raises(client.Conflict, match="superseded"):
         db.upload("photo", content, on_progress=lambda *_: getattr(db, method)(*arguments))
-    assert node.node.catalogue.by_name[b"board"].files.size == (method == "upload")
+    assert node.core.catalogue.by_name[b"board"].files.size == (method == "upload")
 
 
 def test_other_writes_leave_an_upload_running(db: MemoryDatabase) -> None:
@@ -231,7 +231,7 @@ def test_an_interrupted_upload_frees_its_room(node: MemoryNode, db: MemoryDataba
 
     with pytest.raises(KeyboardInterrupt):
         db.upload("photo", CONTENT, on_progress=interrupt)
-    assert not node.node.catalogue.by_name[b"board"].files.records
+    assert not node.core.catalogue.by_name[b"board"].files.records
     assert not node.node.files.store.progress(b"board")
 
 
@@ -239,12 +239,12 @@ def test_a_cancelled_deferred_gives_its_ticket_back(node: MemoryNode) -> None:
     db = InProcessDatabase("board", lambda: node.node.local_requests, node.clock)
     upload = db.upload("photo", CONTENT)
     cancel_once = cache(lambda: node.clock.callLater(0, upload.cancel))
-    node.node.state.entry_listeners.of_keys.append((b"$$file_", lambda *_: cancel_once()))
+    node.core.state.entry_listeners.of_keys.append((b"$$file_", lambda *_: cancel_once()))
     failures: list[Any] = []
     upload.addErrback(failures.append)
     node.settle()
     assert failures[0].check(CancelledError)
-    assert not node.node.catalogue.by_name[b"board"].files.records
+    assert not node.core.catalogue.by_name[b"board"].files.records
 
 
 def test_closing_the_database_ends_an_upload(db: MemoryDatabase) -> None:

@@ -191,7 +191,7 @@ class Trial:
 
     def _state(self) -> list[object]:
         self.node.clock.advance(1)
-        database = self.node.node.catalogue.by_name[b"board"]
+        database = self.node.core.catalogue.by_name[b"board"]
         state: list[object] = []
         for key in sorted(key for shard in database.shards for key in shard):
             if not key.startswith(b"$") or key.startswith(JOB_PREFIX):
@@ -219,5 +219,5 @@ def test_an_option_changes_the_outcome_or_is_refused(surface: str, call: str, op
 def test_only_an_explicit_false_clears_the_ttl_of_a_merge(surface: str, keep_ttl: bool) -> None:
     trial = Trial()
     trial.call(surface, "merge", ("items/a", {"rank": 2}), {"keep_ttl": keep_ttl})
-    lifetimes = trial.node.node.catalogue.by_name[b"board"].lifetimes
+    lifetimes = trial.node.core.catalogue.by_name[b"board"].lifetimes
     assert (b"items/a" in lifetimes.by_key) == (keep_ttl is not False)

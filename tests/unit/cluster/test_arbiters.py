@@ -176,7 +176,7 @@ def test_open_conflicts_are_sent_again_after_a_full_sync(three: MemorySet) -> No
     client = arbiter(three, 3)
     conflict(three, 2)
     before = client.received()
-    three.nodes[3].node.revoker.recheck_all()
+    three.nodes[3].node.core.revoker.recheck_all()
     three.run(0.1)
     assert client.received() == before
 

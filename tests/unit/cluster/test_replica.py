@@ -64,7 +64,7 @@ def test_writes_on_the_primary_can_be_read_on_the_secondary(pair: Pair) -> None:
     pair.admin.send("remove k")
     assert reader.ask("get k") == "value <Empty>\nok \n"
     assert reader.ask("keys") == "keys ,$connections\nok \n"
-    assert pair.secondary.node.catalogue.by_name[b"d"].find(b"k") is None
+    assert pair.secondary.node.core.catalogue.by_name[b"d"].find(b"k") is None
 
 
 def test_a_watcher_on_the_secondary_is_notified_at_once(pair: Pair) -> None:
@@ -79,7 +79,7 @@ def test_a_watcher_on_the_secondary_is_notified_at_once(pair: Pair) -> None:
 def test_a_batch_notifies_pattern_watchers_and_does_not_change_open_views(pair: Pair) -> None:
     pair.admin.send("set a1 old")
     node = pair.secondary.node
-    view = View(node.catalogue.by_name[b"d"], node.pipeline.journal.index)
+    view = View(node.core.catalogue.by_name[b"d"], node.core.pipeline.journal.index)
     pair.admin.send("set b 1\nset a1 new")
     assert b"old" in [op[VALUE] for shard in range(SHARDS) for op in view.read(shard)]
     view.close()
@@ -119,7 +119,7 @@ def test_the_secondary_enforces_the_users_and_permissions_of_the_primary(pair: P
 
 def test_the_secondary_generates_timestamps_later_than_those_it_has_replicated(pair: Pair) -> None:
     pair.admin.send("set k 1")
-    assert pair.secondary.node.stamps.next() > pair.primary.oplog.last_stamp
+    assert pair.secondary.node.core.stamps.next() > pair.primary.oplog.last_stamp
 
 
 # -- entries that are not committed yet ------------------------------------------------------------
@@ -140,7 +140,7 @@ def test_nothing_is_visible_on_the_secondary_before_it_is_committed(pair: Pair) 
     pair.secondary.settle()
     assert client.received() == "changed a 7\nchanged-version a 1 7\nremoved a\n"
     assert state(pair.secondary) == state(pair.primary)
-    assert pair.secondary.node.catalogue.by_name[b"d"].find(b"a") is None
+    assert pair.secondary.node.core.catalogue.by_name[b"d"].find(b"a") is None
 
 
 def test_uncommitted_entries_beyond_the_memory_limit_are_read_back_from_the_log(
@@ -152,7 +152,7 @@ def test_uncommitted_entries_beyond_the_memory_limit_are_read_back_from_the_log(
         pair.admin.send(f"set k{number % 7} {number}")
     # The oldest entries are now only in the log. Commit some of them.
     pair.following.commit(pair.following.last.index - 12)
-    assert pair.secondary.node.pipeline.journal.index == pair.following.last.index - 12
+    assert pair.secondary.node.core.pipeline.journal.index == pair.following.last.index - 12
     pair.commit()
     assert state(pair.secondary) == state(pair.primary)
 

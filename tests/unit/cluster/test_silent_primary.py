@@ -39,7 +39,7 @@ def responses(request: Request) -> list[str]:
 
 
 def epochs(nodes: QuietSet) -> set[int]:
-    return {node.node.journal.oplog.last.epoch.number for node in nodes.running()}
+    return {node.core.journal.oplog.last.epoch.number for node in nodes.running()}
 
 
 def isolate(nodes: QuietSet, place: int) -> set[tuple[int, int]]:
@@ -164,7 +164,7 @@ def test_a_refusal_costs_a_log_entry_only_where_there_is_no_lease(kind: str, pla
     nodes = formed(KINDS[kind]())
     send(nodes, place, "set k text")
     nodes.run(1.0)
-    journal = nodes.nodes[1].node.journal
+    journal = nodes.nodes[1].node.core.journal
     before = journal.barriers
     request = send(nodes, place, "increment k 1")
     nodes.run(1.0)
@@ -199,4 +199,4 @@ def test_a_secondary_does_not_wait_for_a_connected_primary_that_has_stepped_down
         for majority in (3, 4, 5):
             nodes.network.cut |= {(minority, majority), (majority, minority)}
     nodes.until(lambda: 1 not in nodes.primaries())
-    assert nodes.until(lambda: nodes.nodes[2].node.replica_set.why_unavailable()) < 2.0
+    assert nodes.until(lambda: nodes.nodes[2].node.core.replica_set.why_unavailable()) < 2.0

@@ -184,7 +184,7 @@ def test_the_admin_logs_in_to_a_starting_node_and_wrong_guesses_are_counted() ->
     node = restarted_alone().nodes[3]
     page = node.page()
     assert page.call("login", database="$admin", user=USER, token="guess")["data"] == RETRY
-    assert node.node.counters.failed_logins == 1
+    assert node.core.counters.failed_logins == 1
     assert page.call("login", database="other", user=USER, token=PASSWORD)["data"] == RETRY
     assert "time" in page.call("login", database="d", user=USER, token=PASSWORD)
     assert page.call("command", text="cluster-state json")["messages"]

@@ -107,7 +107,7 @@ def test_a_read_without_a_login_appends_nothing_to_an_engine() -> None:
 def test_a_read_that_a_full_sync_interrupts_is_unavailable_and_has_no_unknown_outcome() -> None:
     node = MemoryNode().node
     kinds: list[ErrorKind] = []
-    waiting = node.pipeline.batches.concerns.when_committed(100)
+    waiting = node.core.pipeline.batches.concerns.when_committed(100)
     waiting.addErrback(lambda failure: kinds.append(failure.value.error.kind))
-    node.journal.reset(0, 0)
+    node.core.journal.reset(0, 0)
     assert kinds == [ErrorKind.UNAVAILABLE]

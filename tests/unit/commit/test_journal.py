@@ -32,7 +32,7 @@ def ends_process(node: MemoryNode, owner: object, method: str, act: Callable[[],
     """Return whether the node asks to exit when a method raises MemoryError during ``act``."""
     errors: list[Exception] = []
     with pytest.MonkeyPatch.context() as patch, suppress(MemoryError):
-        patch.setattr(node.node.journal, "_fatal", errors.append)
+        patch.setattr(node.core.journal, "_fatal", errors.append)
         patch.setattr(owner, method, no_memory)
         act()
     return bool(errors)
@@ -85,7 +85,7 @@ def test_an_error_while_a_node_applies_a_forwarded_write_ends_its_process(is_pri
     client = at(nodes, 2)
     responses(nodes, client, "set first 1")
     node = nodes.nodes[1 if is_primary else 2]
-    owner = IdempotencyTable if is_primary else node.node.catalogue.by_name[b"d"].key_index
+    owner = IdempotencyTable if is_primary else node.core.catalogue.by_name[b"d"].key_index
     method = "keep" if is_primary else "on_change"
     assert ends_process(node, owner, method, lambda: responses(nodes, client, "set a 1"))
 
@@ -122,7 +122,7 @@ def test_a_forwarded_call_that_fails_before_changing_data_affects_no_other_call(
     nodes.run(0.2)
     client = at(nodes, 2)
     errors: list[Exception] = []
-    monkeypatch.setattr(nodes.nodes[1].node.journal, "_fatal", errors.append)
+    monkeypatch.setattr(nodes.nodes[1].node.core.journal, "_fatal", errors.append)
     monkeypatch.setattr(Writer, "check_size", lambda _, value: value == b"big" and no_memory())
     with capturedLogs() as events:
         received = responses(nodes, client, "increment a\nset b big\nincrement a")

@@ -145,7 +145,7 @@ def test_a_file_outlasts_its_rule(site: Site, rules: str | None) -> None:
 @pytest.mark.parametrize(("key", "title"), [("titled/1", "kept"), ("hidden/1", None)])
 def test_an_upload_merges_for_those_who_may_read(site: Site, key: str, title: str | None) -> None:
     page = site.visitor("ann")
-    database = site.node.node.catalogue.by_name[b"d"]
+    database = site.node.core.catalogue.by_name[b"d"]
     receipt = receipt_of(database, upload(site.node, page, key, b"new"))
     site.admin.call("set", key=key, value={"title": "kept"}, ttl_ms=60_000)
     assert "url" in page.call("upload", key=key, size=1, value={})
@@ -157,7 +157,7 @@ def test_an_upload_merges_for_those_who_may_read(site: Site, key: str, title: st
 def test_a_second_upload_stores_a_null_that_the_schema_requires(site: Site) -> None:
     page = site.visitor("ann")
     key = "titled/1"
-    database = site.node.node.catalogue.by_name[b"d"]
+    database = site.node.core.catalogue.by_name[b"d"]
     receipt = receipt_of(database, upload(site.node, page, key, b"new"))
     site.admin.call("set", key=key, value={"title": "old", "likes": 1})
     assert "url" in page.call("upload", key=key, size=1, value={"title": None})

@@ -97,7 +97,7 @@ class World:
         self.store.append(b"d", file_id, 0, data, len(data))
         if self.rng.random() < 0.05:
             self.fail_over()
-        receipt = receipt_of(self.primary.node.catalogue.by_name[b"d"], file_id)
+        receipt = receipt_of(self.primary.node.core.catalogue.by_name[b"d"], file_id)
         fields = self.new_fields()
         self.call("set", key=key, value={**fields, "file": {"receipt": receipt, "merge": True}})
         self.fields[key] = self.fields.get(key, {}) | fields

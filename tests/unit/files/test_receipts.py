@@ -58,7 +58,7 @@ def ask(page: PageConnection, **params: Any) -> Any:
 def uploaded(page: PageConnection, **params: Any) -> dict[str, Any]:
     """Return a value with the receipt that the node would give for a complete upload."""
     file_id = ask(page, **params)["url"].partition("?")[0].rpartition("/")[2]
-    return {"file": {"receipt": receipt_of(page.node.node.catalogue.by_name[b"d"], file_id)}}
+    return {"file": {"receipt": receipt_of(page.node.core.catalogue.by_name[b"d"], file_id)}}
 
 
 def write(site: Site, way: str, key: str, value: Any) -> str:
@@ -98,7 +98,7 @@ def test_a_merge_replaces_the_file_and_a_refused_write_keeps_its_receipt(site: S
 
 def test_a_ticket_is_no_receipt_and_a_receipt_expires(site: Site) -> None:
     value = uploaded(site.admin)
-    database = site.node.node.catalogue.by_name[b"d"]
+    database = site.node.core.catalogue.by_name[b"d"]
     (file_id,) = database.files.records
     for forged in (f"{file_id}.{ticket_of(database, file_id)}", file_id, "é", None):
         assert "is invalid" in write(site, "admin", "photos/1", {"file": {"receipt": forged}})
@@ -119,7 +119,7 @@ def test_a_ticket_is_no_receipt_and_a_receipt_expires(site: Site) -> None:
 )
 def test_a_ticket_checks_the_rules_early(site: Site, params: Any, message: str) -> None:
     assert message in ask(site.visitor("ann"), **params)["message"]
-    assert not site.node.node.catalogue.by_name[b"d"].files.records
+    assert not site.node.core.catalogue.by_name[b"d"].files.records
 
 
 def test_unfinished_uploads_count_towards_the_quotas_and_the_rate(site: Site) -> None:

@@ -70,7 +70,7 @@ def status(node: MemoryNode) -> tuple[bool, str]:
 def send_file(node: MemoryNode) -> None:
     url = node.page("d", "t").call("upload", key="photos/1", size=4)["url"]
     file_id = url.partition("?")[0].rpartition("/")[2]
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     node.node.files.receive(database, file_id, 0, b"data").addErrback(lambda _: None)
     node.settle()
 

@@ -87,8 +87,8 @@ def test_a_node_that_receives_the_rules_stores_nothing_and_is_expelled(store: Fi
     replicas.expelled.addCallback(reasons.append)
     replicas.check_file_store()
     assert not reasons
-    node.node.writer.write_unchecked(
-        node.node.catalogue.by_name[b"d"], RULES_KEY, stored_form(RULES)
+    node.core.writer.write_unchecked(
+        node.core.catalogue.by_name[b"d"], RULES_KEY, stored_form(RULES)
     )
     url = site.admin.call("upload", key="a", size=1)["url"]
     assert b"set NUN_FILES" in node.request(b"PUT", b"a", f"{url}&offset=0".encode())[1]

@@ -47,7 +47,7 @@ def test_an_object_goes_seven_days_after_it_was_first_seen_without_a_reference(
     wait(node, 7 * DAY_SECONDS)
     assert objects(node) == {replaced, current}
     wait(node, 2 * SWEEP_SECONDS)
-    assert objects(node) == set(node.node.catalogue.by_name[b"d"].files.records) == {current}
+    assert objects(node) == set(node.core.catalogue.by_name[b"d"].files.records) == {current}
 
 
 def test_an_unused_receipt_survives_a_purge_and_then_expires(node: MemoryNode) -> None:
@@ -57,21 +57,21 @@ def test_an_unused_receipt_survives_a_purge_and_then_expires(node: MemoryNode) -
     assert objects(node) == {unused}
     wait(node, 2 * SWEEP_SECONDS)
     assert not objects(node)
-    assert node.node.catalogue.by_name[b"d"].files.size == 0
+    assert node.core.catalogue.by_name[b"d"].files.size == 0
 
 
 def test_a_purge_first_replaces_the_snapshot_that_has_the_key(node: MemoryNode) -> None:
     attach(node, "photos/1")
     node.admin("use-db d t", "snapshot", "remove photos/1")
-    removed_at = node.node.journal.index
+    removed_at = node.core.journal.index
     assert purge(node).startswith("purged 1 4")
-    assert node.node.catalogue.by_name[b"d"].saved_index >= removed_at
+    assert node.core.catalogue.by_name[b"d"].saved_index >= removed_at
 
 
 def test_a_file_counts_for_its_address_for_a_day() -> None:
     site = Site(RULES)
     attach(site.node, "photos/1", page=site.visitor("ann"))
-    files = site.node.node.catalogue.by_name[b"d"].files
+    files = site.node.core.catalogue.by_name[b"d"].files
     wait(site.node, DAY_SECONDS - SWEEP_SECONDS)
     assert files.by_address
     wait(site.node, 2 * SWEEP_SECONDS)
@@ -112,7 +112,7 @@ def test_a_copy_deletes_only_from_a_store_in_its_own_directory(
     node = Site(RULES, MemoryNode(file_store=FolderStore(str(tmp_path / "files")))).node
     attach(node, "photos/1")
     directory = tmp_path if is_private else tmp_path / "staging"
-    node.node.sweeper.ownership.note_origin(str(directory), node.node.journal.index)
+    node.node.sweeper.ownership.note_origin(str(directory), node.core.journal.index)
     node.admin("use-db d t", "remove photos/1")
     wait(node, 8 * DAY_SECONDS)
     assert bool(objects(node)) != is_private
@@ -135,8 +135,8 @@ def test_an_object_stays_until_the_removal_of_its_record_is_flushed_and_committe
 ) -> None:
     attach(node, "photos/1")
     node.admin("use-db d t", "remove photos/1")
-    journal = node.node.journal
-    records = node.node.catalogue.by_name[b"d"].files.records
+    journal = node.core.journal
+    records = node.core.catalogue.by_name[b"d"].files.records
     flushed: Deferred[None] = Deferred()
     sync = journal.oplog.sync
     monkeypatch.setattr(journal.oplog, "sync", lambda: sync() if records else flushed)
@@ -196,7 +196,7 @@ def test_a_primary_that_is_cut_off_deletes_nothing_and_its_successor_does() -> N
     nodes.run(1)
     primary.node.files.store.append(b"d", "a" * 32, 0, b"data", 4)
     # Cut the primary off at the moment when it gives the orphan a record.
-    primary.node.state.entry_listeners.of_keys.append(
+    primary.core.state.entry_listeners.of_keys.append(
         (b"$$file_a", lambda *_: nodes.isolate(first))
     )
     purge(primary)

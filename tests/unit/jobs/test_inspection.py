@@ -92,7 +92,7 @@ def test_only_the_primary_reports_jobs() -> None:
     page = members.nodes[primary].page("shop", "tok")
     page.call("call", name="schedule", args={"job": "mail", "after": 100})
     members.run(2)
-    assert len(members.nodes[4].node.catalogue.by_name[b"shop"].jobs) == 1
+    assert len(members.nodes[4].node.core.catalogue.by_name[b"shop"].jobs) == 1
     reports = {place: by_state(members.nodes[place]) for place in (1, 2, 3, 4)}
     assert reports.pop(primary) == {"scheduled": 1}
     assert list(reports.values()) == [{}, {}, {}]

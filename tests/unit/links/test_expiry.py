@@ -69,7 +69,7 @@ def test_a_key_is_not_overdue_while_a_sibling_without_a_ttl_remains() -> None:
     write(main, value="ann")
     write(ship, value="ben", ttl_ms=20_000)
     world.heal()
-    assert not main.database.is_overdue(b"seat", main.node.node.clock.wall() + 30.0)
+    assert not main.database.is_overdue(b"seat", main.node.core.clock.wall() + 30.0)
 
 
 @pytest.mark.parametrize("method", ["set", "increment"])

@@ -341,7 +341,7 @@ def test_only_the_newest_removals_of_looked_up_keys_are_remembered(
         left = set(one.database.links.valueless)
         assert {b"members/counter", *(b"members/%d" % number for number in range(10))} <= left
         assert len(left) <= 16
-    assert any(one.node.node.counters.tombstones_forgotten for one in (main, ship))
+    assert any(one.node.core.counters.tombstones_forgotten for one in (main, ship))
     assert main.values() == ship.values() == {"first": "1"}
 
 

@@ -29,8 +29,8 @@ class FullNode:
         policy = PolicySettings(connections=1, reserve=reserve, proxies=(PROXY,))
         self.node = MemoryNode(policy=policy)
         self.limit = self.node.policy.connections
-        self.user = self.node.node.info.user.decode()
-        self.password = self.node.node.info.password.decode()
+        self.user = self.node.core.info.user.decode()
+        self.password = self.node.core.info.password.decode()
         self._has_proxy = has_proxy
         self._clients = 0
         assert not self.limit.warnings()
@@ -59,7 +59,7 @@ class FullNode:
         return transport
 
     def tcp(self, commands: str) -> Any:
-        return self.connect(TcpFactory(self.node.node.pipeline, self.node.policy), commands)
+        return self.connect(TcpFactory(self.node.core.pipeline, self.node.policy), commands)
 
     def websocket(self, **login: str) -> Any:
         transport = self.connect(self.node.site, UPGRADE)

@@ -185,11 +185,11 @@ class Port:
 
     def __init__(self, most: int) -> None:
         self.node = MemoryNode()
-        counters, clock = self.node.node.counters, self.node.clock
+        counters, clock = self.node.core.counters, self.node.clock
         self.peers: list[Protocol] = []
         settings = PolicySettings(connections=most)
         policy = ConnectionPolicy(counters, clock, settings)
-        factory = TcpFactory(self.node.node.pipeline, policy, self._peer)
+        factory = TcpFactory(self.node.core.pipeline, policy, self._peer)
         self.gated = PortFactory(factory, policy, spare=True)
 
     def _peer(self) -> Protocol:
@@ -222,7 +222,7 @@ def test_a_client_over_the_limit_gets_an_error_and_is_disconnected(port: Port) -
     protocol.dataReceived(b"ping\n")
     assert transport.value() == b"ok \nerror there are too many connections \n"
     assert transport.disconnecting
-    assert port.node.node.counters.refused_connections == 1
+    assert port.node.core.counters.refused_connections == 1
 
 
 def test_a_silent_client_over_the_limit_is_refused_at_the_handshake_timeout(port: Port) -> None:

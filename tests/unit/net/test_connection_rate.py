@@ -35,7 +35,7 @@ def test_a_client_within_the_rate_limit_is_never_delayed(node: MemoryNode, kind:
         node.clock.advance(1.0)
         client.deliver(encoded(kind, [b"ping"] * RATE))
         assert client.taken().count(b"pong") == RATE
-    assert node.node.counters.slowed == 0
+    assert node.core.counters.slowed == 0
 
 
 @pytest.mark.parametrize("kind", ["tcp", "ws"])
@@ -55,7 +55,7 @@ def test_reading_from_a_fast_client_pauses_in_proportion_to_its_excess(
     assert client.transport.producerState == "producing"
     client.deliver(b"")
     assert b"no-db-selected" in client.taken()
-    assert node.node.counters.slowed == 1
+    assert node.core.counters.slowed == 1
 
 
 def test_the_commands_of_one_long_message_are_rate_limited(node: MemoryNode) -> None:

@@ -33,7 +33,7 @@ class Site:
         self.node = MemoryNode(policy=settings)
         self.limit = self.node.policy.connections
         self.forwarded = Mock(side_effect=lambda _: Deferred())
-        accounts = AccountsProxy(Mock(connect=self.forwarded), self.node.node, None)
+        accounts = AccountsProxy(Mock(connect=self.forwarded), self.node.core, None)
         self.node.site.handlers = [accounts]
         self._has_proxy = has_proxy
 
@@ -86,7 +86,7 @@ def test_a_page_that_has_a_token_cannot_take_the_reserve(site: Site, port: str) 
     response = site.send(99, PAGE, port).value()
     assert response.endswith(TRY_AGAIN_LATER)
     assert b"\r\nRetry-After: " in response
-    assert site.node.node.counters.refused_connections == 1
+    assert site.node.core.counters.refused_connections == 1
 
 
 def test_a_flood_gives_way_to_a_newcomer_but_a_back_end_does_not(site: Site) -> None:

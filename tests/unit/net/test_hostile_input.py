@@ -62,10 +62,10 @@ class Besieged:
     def state(self) -> object:
         """Return the data, the end of the log, and the sizes of all per-client structures."""
         node = self.node.node
-        pipeline = node.pipeline
+        pipeline = node.core.pipeline
         data = {
             name: [dict(shard) for shard in database.shards]
-            for name, database in node.catalogue.by_name.items()
+            for name, database in node.core.catalogue.by_name.items()
         }
         sizes = [
             [
@@ -76,7 +76,7 @@ class Besieged:
                 len(d.arbiters),
                 len(d.conflicts),
             ]
-            for d in node.catalogue.by_id.values()
+            for d in node.core.catalogue.by_id.values()
         ]
         delivery = pipeline.delivery
         waiting = [len(delivery._queue), len(delivery._held), len(delivery._drained)]
@@ -87,7 +87,7 @@ class Besieged:
         assert self.friend.ask("get k") == "value v\nok \n"
         assert self.state() == self.before
         assert self.node.timers() == [] or self._only_handshakes_wait()
-        assert self.node.node.counters.connections == 1 + self.open_ones()
+        assert self.node.core.counters.connections == 1 + self.open_ones()
 
     def _only_handshakes_wait(self) -> bool:
         self.node.clock.advance(100)
@@ -255,7 +255,7 @@ def test_a_failure_would_be_noticed(transport: str) -> None:
 
     watch = Watch()
     besieged = Besieged()
-    besieged.node.node.pipeline.receive = broken  # type: ignore[method-assign]
+    besieged.node.core.pipeline.receive = broken  # type: ignore[method-assign]
     globalLogPublisher.addObserver(watch)
     try:
         seen = False

@@ -28,9 +28,9 @@ class HttpPort:
     def __init__(self, node: MemoryNode | None = None, **limits: Any) -> None:
         self.node = node or MemoryNode()
         settings = PolicySettings(proxies=(PROXY,), **limits)
-        policy = ConnectionPolicy(self.node.node.counters, self.node.clock, settings)
+        policy = ConnectionPolicy(self.node.core.counters, self.node.clock, settings)
         self.node.site.policy = policy
-        self.node.site.frames = WebSocketFactory(self.node.node.pipeline, policy, self.node.clock)
+        self.node.site.frames = WebSocketFactory(self.node.core.pipeline, policy, self.node.clock)
         self.factory = PortFactory(self.node.site, policy)
 
     def connect(self, host: str = OFFICE, data: bytes = POST) -> Any:
@@ -67,7 +67,7 @@ def test_the_oldest_idle_connections_are_closed_quietly(limit: str, host: str, d
     assert all(client.value().endswith(b"pong\n") for client in clients)
     assert [client.disconnecting for client in clients] == [True] * 30 + [False] * 20
     assert not any(client.aborted for client in clients)
-    assert port.node.node.counters.idle_http_closed == 30
+    assert port.node.core.counters.idle_http_closed == 30
     assert not events
 
 
@@ -156,4 +156,4 @@ def test_a_download_gives_way_after_a_pause_of_a_minute(tmp_path: Path, reads_ag
     else:
         assert port.connect()
         assert viewer.aborted
-        assert port.node.node.counters.paused_downloads_closed == 1
+        assert port.node.core.counters.paused_downloads_closed == 1

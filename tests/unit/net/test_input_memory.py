@@ -115,7 +115,7 @@ def test_clients_with_incomplete_commands_are_closed_and_others_are_served(kind:
             )
     closed = [transport.aborted for _, transport in there]
     assert 10 <= sum(closed) < 20
-    assert limited.node.node.counters.unfinished_closed == sum(closed)
+    assert limited.node.core.counters.unfinished_closed == sum(closed)
     assert limited.unfinished.total <= 1_000_000
     assert limited.node.tcp().ask("ping") == "pong\nok \n"
 

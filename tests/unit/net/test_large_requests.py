@@ -125,7 +125,7 @@ def test_a_slow_line_may_take_minutes_but_a_trickle_times_out(node: MemoryNode, 
     trickling = Sender(node, kind, speed=100)
     run(node, [slow, trickling], 115)
     assert slow.is_served
-    assert node.node.counters.late_commands == 1
+    assert node.core.counters.late_commands == 1
 
 
 def test_trickling_clients_do_not_hold_the_queue(node: MemoryNode) -> None:
@@ -315,7 +315,7 @@ def test_a_full_queue_refuses_the_address_with_the_most_requests(
     run(node, [*hostile, ordinary], 20)
     assert ordinary.is_served
     assert hostile[-1].transport.value().startswith(b"HTTP/1.1 503")
-    assert node.node.counters.requests_refused == 1
+    assert node.core.counters.requests_refused == 1
 
 
 def test_half_read_requests_go_on_after_the_limit_has_shrunk(node: MemoryNode) -> None:

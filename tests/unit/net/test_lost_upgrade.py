@@ -22,7 +22,7 @@ def warnings_for(request: bytes) -> tuple[list[str], int]:
             Connection(node, node.site).deliver(request)
             node.clock.advance(1)
     lines = [line for line in map(formatEvent, events) if "without an upgrade" in line]
-    return lines, node.node.counters.upgrades_missing
+    return lines, node.core.counters.upgrades_missing
 
 
 @pytest.mark.parametrize(

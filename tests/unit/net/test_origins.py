@@ -37,7 +37,7 @@ def logged() -> Iterator[list[str]]:
 def status(origins: tuple[str, ...], origin: str | None) -> int:
     """Return the HTTP status of a WebSocket handshake from ``origin``."""
     node = MemoryNode()
-    factory = WebSocketFactory(node.node.pipeline, node.policy, node.clock, origins)
+    factory = WebSocketFactory(node.core.pipeline, node.policy, node.clock, origins)
     protocol = factory.buildProtocol(IPv4Address("TCP", "10.0.0.1", 1))
     transport = MemoryTransport()
     protocol.makeConnection(transport)
@@ -45,7 +45,7 @@ def status(origins: tuple[str, ...], origin: str | None) -> int:
     # The response must not reveal the WebSocket library.
     assert b"utobahn" not in transport.value()
     response = int(transport.value().split(b" ")[1])
-    assert node.node.counters.pages_refused == (response != 101)
+    assert node.core.counters.pages_refused == (response != 101)
     return response
 
 
@@ -108,14 +108,14 @@ def test_only_allowed_origins_may_connect_or_post(
     node = MemoryNode()
     code, _ = posted(node, origins, b"ping", origin)
     assert code == (200 if response == 101 else 403)
-    assert node.node.counters.pages_refused == (code == 403)
+    assert node.core.counters.pages_refused == (code == 403)
 
 
 def posted(
     node: MemoryNode, origins: tuple[str, ...], body: bytes, origin: str | None
 ) -> tuple[int, bytes]:
     """Send a POST, and return the status and the body of the response."""
-    pipeline = node.node.pipeline
+    pipeline = node.core.pipeline
     resource = HttpResource(pipeline, origins)
     site = HttpSite(resource, node.policy, node.clock, 1 << 20, pipeline)
     connection = Connection(node, site)
@@ -129,7 +129,7 @@ def posted(
 
 def asked(node: MemoryNode, origins: tuple[str, ...], request: bytes) -> tuple[int, dict[str, str]]:
     """Send an HTTP request, and return the status and the headers of the response."""
-    pipeline = node.node.pipeline
+    pipeline = node.core.pipeline
     resource = HttpResource(pipeline, origins)
     site = HttpSite(resource, node.policy, node.clock, 100, pipeline)
     connection = Connection(node, site)
@@ -190,7 +190,7 @@ def test_a_preflight_from_an_allowed_origin_succeeds(origins: tuple[str, ...]) -
     assert headers["access-control-allow-methods"] == "get, head, post"
     assert headers["access-control-allow-headers"] == "content-type"
     assert headers["access-control-max-age"] == "7200"
-    assert node.node.counters.pages_refused == 0
+    assert node.core.counters.pages_refused == 0
 
 
 def test_a_preflight_from_a_refused_origin_gets_403() -> None:
@@ -198,17 +198,17 @@ def test_a_preflight_from_a_refused_origin_gets_403() -> None:
     code, headers = asked(node, TWO, PREFLIGHT % b"https://evil.example")
     assert code == 403
     assert "access-control-allow-methods" not in headers
-    assert node.node.counters.pages_refused == 1
+    assert node.core.counters.pages_refused == 1
 
 
 def test_commands_from_a_refused_origin_are_not_run(logged: list[str]) -> None:
     node = MemoryNode()
     node.admin("create-db d t").close()
-    before = node.node.counters.connections
+    before = node.core.counters.connections
     body = b"use-db d t; set a 1"
     description = b"pages of this origin may not send commands\n"
     assert posted(node, TWO, body, "https://evil.example") == (403, description)
-    assert node.node.counters.connections == before
+    assert node.core.counters.connections == before
     assert logged == [
         "web pages refused because of their origin or host: 1, the last one from"
         " 192.168.1.1, of the origin https://evil.example: this origin is not in"

@@ -36,7 +36,7 @@ class Rush:
     def __init__(self) -> None:
         self.clock = BusyClock()
         self.node = Site('[keys."{key}"]\nlist = "anyone"', MemoryNode(clock=self.clock)).node
-        self.scheduler = self.node.node.pipeline.scheduler
+        self.scheduler = self.node.core.pipeline.scheduler
         self.node.policy.trusted = TrustedProxies([PROXY])
 
     def queue(self, count: int, seconds: float) -> None:
@@ -62,7 +62,7 @@ def test_a_crowd_that_fits_before_its_clients_give_up_is_admitted(port: str) -> 
     _, last = rush.connect("10.0.0.2", port)
     rush.clock.advance(76.0)
     assert last.value().startswith(ACCEPTED)
-    assert not rush.node.node.counters.overload_refused
+    assert not rush.node.core.counters.overload_refused
 
 
 @PORTS
@@ -73,7 +73,7 @@ def test_the_excess_is_turned_away_without_a_handshake(port: str) -> None:
     rush.clock.advance(76.0)
     assert last.value().startswith(b"HTTP/1.1 503")
     assert ACCEPTED not in last.value()
-    assert rush.node.node.counters.overload_refused == 1
+    assert rush.node.core.counters.overload_refused == 1
 
 
 @PORTS

@@ -243,11 +243,11 @@ class Place:
         self, most_of_one: int = 0, proxies: tuple[str, ...] = (PROXY,), most: int = 100
     ) -> None:
         self.node = MemoryNode()
-        clock, counters = self.node.clock, self.node.node.counters
+        clock, counters = self.node.clock, self.node.core.counters
         settings = PolicySettings(connections=most, per_address=most_of_one, proxies=proxies)
         self.policy = ConnectionPolicy(counters, clock, settings)
         self.gate = self.policy.connections
-        pipeline = self.node.node.pipeline
+        pipeline = self.node.core.pipeline
         self.factories: dict[str, Any] = {
             "tcp": TcpFactory(pipeline, self.policy),
             "ws": WebSocketFactory(pipeline, self.policy, clock),
@@ -307,7 +307,7 @@ def test_a_connection_with_an_invalid_proxy_header_is_aborted(data: bytes) -> No
     assert transport.aborted
     assert transport.value() == b""
     assert transport.protocol is protocol
-    assert place.node.node.counters.proxies_refused == 1
+    assert place.node.core.counters.proxies_refused == 1
 
 
 def test_an_incomplete_proxy_header_times_out() -> None:
@@ -319,7 +319,7 @@ def test_an_incomplete_proxy_header_times_out() -> None:
     assert not connected[1].aborted
     place.node.clock.advance(2.0)
     assert connected[1].aborted
-    assert place.node.node.counters.late_handshakes == 1
+    assert place.node.core.counters.late_handshakes == 1
 
 
 def test_the_limit_per_address_applies_to_clients_behind_a_proxy() -> None:
@@ -355,11 +355,11 @@ def over_unix(place: Place, kind: str = "tcp") -> Introduced:
 def test_a_proxy_on_a_unix_socket_is_accepted_only_if_unix_is_trusted() -> None:
     place = Place(proxies=(PROXY,))
     assert place.connect("tcp", None, introduced=True) is None
-    assert place.node.node.counters.proxies_refused == 1
+    assert place.node.core.counters.proxies_refused == 1
     place = Place(proxies=("unix",))
     assert place.connect("tcp", PROXY, introduced=True) is None
     over_unix(place)
-    assert place.node.node.counters.proxies_refused == 1
+    assert place.node.core.counters.proxies_refused == 1
 
 
 def test_connection_limits_apply_behind_a_proxy_on_a_unix_socket() -> None:
@@ -375,7 +375,7 @@ def test_connection_limits_apply_behind_a_proxy_on_a_unix_socket() -> None:
     assert place.gate.is_spare(over)
     over.protocol.dataReceived(LINE)
     assert over.aborted
-    assert place.node.node.counters.refused_connections == 2
+    assert place.node.core.counters.refused_connections == 2
     # A closed connection frees its slot.
     place.gate.remove(transports[0].slot)
     over_unix(place, "http").protocol.dataReceived(LINE)
@@ -464,7 +464,7 @@ def post(body: bytes, head: bytes) -> bytes:
 
 def test_proxied_http_requests_count_for_their_address_while_they_run() -> None:
     place = Place(most_of_one=1)
-    place.node.node.pipeline._blocking.run = lambda client, *_: client.input.block(Reason.CALL)  # type: ignore[method-assign]
+    place.node.core.pipeline._blocking.run = lambda client, *_: client.input.block(Reason.CALL)  # type: ignore[method-assign]
     ones = [place.connect("http") for _ in range(3)]
     responses = []
     for one, head in zip(
@@ -480,7 +480,7 @@ def test_proxied_http_requests_count_for_their_address_while_they_run() -> None:
         place.gate.remove(one[1].slot)
         one[0].connectionLost(Failure(ConnectionDone()))
     assert place.addresses() == {}
-    assert place.node.node.counters.connections == 0
+    assert place.node.core.counters.connections == 0
 
 
 def test_failed_logins_count_for_the_client_and_not_for_the_proxy() -> None:
@@ -490,7 +490,7 @@ def test_failed_logins_count_for_the_client_and_not_for_the_proxy() -> None:
         assert one is not None
         one[0].dataReceived(post(b"auth nun wrong", FORWARDED))
         place.node.settle()
-    logins = place.node.node.login_throttle
+    logins = place.node.core.login_throttle
     assert logins.wait("203.0.113.9") != 0.0
     assert logins.wait("6.6.6.6") == logins.wait(PROXY) == 0.0
 

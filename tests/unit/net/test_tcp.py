@@ -189,12 +189,12 @@ def test_a_lost_connection_releases_its_session_and_watches(
     client.send("watch k")
     client.protocol.dataReceived(b"set k 1\nkeys\n")
     client.close()
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     assert not database.watchers
     assert not database.sessions
     assert not database.key_index.followers
     assert not node.lines.clients
-    assert node.node.counters.connections == 0
+    assert node.core.counters.connections == 0
     assert selected(node).ask("get k") == "value 1\nok \n"
 
 
@@ -207,7 +207,7 @@ def test_a_browser_cannot_be_made_to_send_commands(node: MemoryNode, method: str
     client.deliver(b"auth nun nun-pwd\ncreate-db stolen t\n")
     node.settle()
     assert client.closed
-    assert b"stolen" not in node.node.catalogue.by_name
+    assert b"stolen" not in node.core.catalogue.by_name
 
 
 def test_an_upper_case_get_is_an_unknown_command_and_not_http(node: MemoryNode) -> None:

@@ -26,7 +26,7 @@ def test_tls_on_a_plain_port_is_refused_with_an_explanation(port: str) -> None:
     assert [notification["reason"] for notification in log_lines if "reason" in notification] == [
         TLS_SPOKEN
     ]
-    assert node.node.counters.failed_handshakes == 1
+    assert node.core.counters.failed_handshakes == 1
 
 
 @pytest.mark.parametrize("port", ["frames", "site"])

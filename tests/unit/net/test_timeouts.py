@@ -73,7 +73,7 @@ def dribble(connection: Connection, data: bytes, seconds: float, every: float = 
 
 def test_a_slow_websocket_handshake_times_out(node: MemoryNode, logged: list[LogEvent]) -> None:
     assert HANDSHAKE <= dribble(Connection(node, node.frames), UPGRADE, 100.0) <= HANDSHAKE + 2
-    assert node.node.counters.late_handshakes == 1
+    assert node.core.counters.late_handshakes == 1
     (line,) = [event for event in logged if "as their handshake" in event["log_format"]]
     assert line["count"] == 1
 
@@ -85,7 +85,7 @@ def test_a_slow_request_head_gets_status_408(node: MemoryNode) -> None:
     connection = Connection(node, node.site)
     assert HANDSHAKE <= dribble(connection, REQUEST, 100.0) <= HANDSHAKE + 2
     assert connection.taken().startswith(b"HTTP/1.1 408 ")
-    assert node.node.counters.late_handshakes == 1
+    assert node.core.counters.late_handshakes == 1
 
 
 def test_a_silent_http_connection_is_closed_without_a_response(node: MemoryNode) -> None:
@@ -111,7 +111,7 @@ def test_a_later_request_on_a_connection_gets_the_command_timeout(
     # keep-alive connection is just closed.
     is_late = begun.startswith(b"POST")
     assert connection.taken().startswith(b"HTTP/1.1 408 " * is_late)
-    assert node.node.counters.late_commands == is_late
+    assert node.core.counters.late_commands == is_late
 
 
 # -- commands --
@@ -122,7 +122,7 @@ def test_an_incomplete_line_times_out(node: MemoryNode, logged: list[LogEvent]) 
     client.deliver(b"use-db d t\n")
     assert COMMAND <= dribble(client, b"set k " + b"x" * 500, 300.0) <= COMMAND + 5
     assert client.received() == "ok \nerror a command that has begun must end within 60 s \n"
-    assert node.node.counters.late_commands == 1
+    assert node.core.counters.late_commands == 1
     assert any("a command was incomplete" in event["log_format"] for event in logged)
 
 
@@ -154,7 +154,7 @@ def test_slow_commands_that_each_finish_in_time_never_time_out(node: MemoryNode,
     client.deliver(whole[2:])
     node.clock.advance(10 * COMMAND)
     assert not client.closed
-    assert node.node.counters.late_commands == 0
+    assert node.core.counters.late_commands == 0
 
 
 def closing(client: FrameConnection) -> tuple[int, str]:
@@ -183,7 +183,7 @@ def test_an_incomplete_websocket_message_times_out(node: MemoryNode, beginning: 
     assert closing(client) == (1008, "a message that has begun must end within 60 s")
     node.clock.advance(5)
     assert client.closed
-    assert node.node.counters.late_commands == 1
+    assert node.core.counters.late_commands == 1
 
 
 @pytest.mark.parametrize(
@@ -208,7 +208,7 @@ def test_input_that_the_node_is_slow_to_parse_does_not_time_out(node: MemoryNode
     node.policy.commands._check()
     node.clock.advance(10 * COMMAND)
     assert not client.closed
-    assert node.node.counters.late_commands == 0
+    assert node.core.counters.late_commands == 0
 
 
 @pytest.mark.parametrize("kind", ["tcp", "ws"])
@@ -230,7 +230,7 @@ def test_the_command_timeout_is_suspended_while_reading_is_paused(
     assert not client.closed
     node.clock.advance(5)
     assert client.closed or closing(client)  # type: ignore[arg-type]
-    assert node.node.counters.late_commands == 1
+    assert node.core.counters.late_commands == 1
 
 
 @pytest.mark.parametrize("kind", ["tcp", "ws"])
@@ -243,7 +243,7 @@ def test_a_timeout_error_waits_for_earlier_commands_to_finish(node: MemoryNode, 
     client.protocol.session.input.unblock(Reason.CALL)
     node.clock.advance(COMMAND)
     assert b"must end within" in client.taken()
-    assert node.node.counters.late_commands == 1
+    assert node.core.counters.late_commands == 1
 
 
 def test_an_incomplete_body_gets_status_408(node: MemoryNode) -> None:
@@ -251,7 +251,7 @@ def test_an_incomplete_body_gets_status_408(node: MemoryNode) -> None:
     connection.deliver(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n")
     assert COMMAND <= dribble(connection, b"x" * 500, 300.0) <= COMMAND + 5
     assert connection.taken().startswith(b"HTTP/1.1 408 ")
-    assert node.node.counters.late_commands == 1
+    assert node.core.counters.late_commands == 1
 
 
 def test_a_slow_body_that_finishes_in_time_gets_its_response(node: MemoryNode) -> None:
@@ -303,7 +303,7 @@ def test_a_websocket_that_ignores_pings_is_closed(impatient: MemoryNode) -> None
     assert closing(client) == (1001, "silent for too long")
     impatient.clock.advance(5.0)
     assert client.closed
-    assert impatient.node.counters.idle_closed == 1
+    assert impatient.node.core.counters.idle_closed == 1
     assert not impatient.timers()
 
 

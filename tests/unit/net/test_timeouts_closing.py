@@ -139,7 +139,7 @@ def test_stopping_the_policy_cancels_all_timeouts() -> None:
     assert [one for one in node.clock.getDelayedCalls() if one not in node.timers()] == []
     node.tcp().deliver(b"half")
     node.clock.advance(30)
-    assert node.node.counters.late_commands == 0
+    assert node.core.counters.late_commands == 0
 
 
 # -- cleanup --
@@ -147,9 +147,9 @@ def test_stopping_the_policy_cancels_all_timeouts() -> None:
 
 def test_an_internal_error_over_http_does_not_leak_a_connection_count() -> None:
     node = MemoryNode()
-    node.node.registry.operations["ping"] = DeclaredOperation(lambda client: 1 / 0)
+    node.core.registry.operations["ping"] = DeclaredOperation(lambda client: 1 / 0)
     assert b" 500 " in node.request(b"POST", "ping")[0]
-    assert node.node.counters.connections == 0
+    assert node.core.counters.connections == 0
 
 
 @pytest.mark.parametrize("kind", ["tcp", "ws"])

@@ -51,10 +51,10 @@ class Place:
         self.own, self.other = Authority(where / "ca"), Authority(where / "other", "other")
         key, cert = self.own.issue(where / "node")
         self.node = MemoryNode()
-        clock, counters = self.node.clock, self.node.node.counters
+        clock, counters = self.node.clock, self.node.core.counters
         self.counters = counters
         self.policy = ConnectionPolicy(counters, clock)
-        pipeline = self.node.node.pipeline
+        pipeline = self.node.core.pipeline
         factories: dict[str, Any] = {
             "TCP": TcpFactory(pipeline, self.policy, None, True),
             "WebSocket": WebSocketFactory(pipeline, self.policy, clock),

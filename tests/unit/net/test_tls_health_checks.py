@@ -74,7 +74,7 @@ def test_a_crowd_at_one_address_passes_its_health_checks_between_long_tasks(
     tmp_path: Path, caller: str, task_seconds: float
 ) -> None:
     node = MemoryNode()
-    scheduler = node.node.pipeline.scheduler
+    scheduler = node.core.pipeline.scheduler
     authority = Authority(tmp_path / "ca")
     key, certificate = authority.issue(tmp_path / "node")
     identity = PrivateCertificate.loadPEM(key.read_bytes() + certificate.read_bytes())

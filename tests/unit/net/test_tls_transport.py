@@ -29,7 +29,7 @@ class Link:
 
     def __init__(self, where: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.node = MemoryNode()
-        self.scheduler = self.node.node.pipeline.scheduler
+        self.scheduler = self.node.core.pipeline.scheduler
         key, certificate = Authority(where / "ca").issue(where / "node")
         pair = KeyPair.load(key.read_bytes(), SSL.FILETYPE_PEM)
         own = PrivateCertificate.load(certificate.read_bytes(), pair, SSL.FILETYPE_PEM)
@@ -160,7 +160,7 @@ def test_refusals_of_renegotiation_do_not_pile_up(link: Link, is_read: bool) -> 
         link.node.clock.advance(1.0)
         transport.dataBuffer = b"" if is_read else transport.value()
     assert transport.aborted != is_read
-    assert link.node.node.counters.failed_handshakes == (not is_read)
+    assert link.node.core.counters.failed_handshakes == (not is_read)
 
 
 def test_all_records_of_a_write_are_in_the_buffer_when_it_pauses_the_producer(

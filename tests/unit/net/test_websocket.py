@@ -341,7 +341,7 @@ def test_a_closing_connection_gets_earlier_events_but_no_later_ones(
     assert "changed a 0\n" in texts
     assert "changed a 2\n" not in texts
     assert other.received() == ["ok \n", "ok \n"]
-    assert not node.node.catalogue.by_name[b"d"].watchers
+    assert not node.core.catalogue.by_name[b"d"].watchers
 
 
 def test_the_node_stops_with_a_close_frame(node: MemoryNode, client: FrameConnection) -> None:
@@ -396,7 +396,7 @@ def test_a_request_that_is_not_a_websocket_handshake_is_refused(
     client.deliver(request_head)
     assert client.taken().startswith(b"HTTP/1.1 4")
     assert client.closed
-    assert node.node.counters.connections == 0
+    assert node.core.counters.connections == 0
 
 
 # -- floods --
@@ -489,7 +489,7 @@ def test_a_watcher_that_does_not_read_is_cut_off() -> None:
     assert slow.transport.aborted
     assert slow.closed
     assert writer.ask("get $connections") == ["value 1\n", "ok \n"]
-    assert node.node.counters.watchers_closed == 1
+    assert node.core.counters.watchers_closed == 1
 
 
 def test_a_connection_lost_during_a_flood_is_cleaned_up(

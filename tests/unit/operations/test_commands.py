@@ -53,9 +53,9 @@ def test_drop_db_removes_the_database_and_deselects_it_for_clients(node: MemoryN
 
 def test_a_recreated_database_shares_nothing_with_the_dropped_one(node: MemoryNode) -> None:
     client, admin = user(node, "set k v"), node.admin()
-    first = node.node.catalogue.by_name[b"d"].number
+    first = node.core.catalogue.by_name[b"d"].number
     admin.send("drop-db d\ncreate-db d other")
-    assert node.node.catalogue.by_name[b"d"].number != first
+    assert node.core.catalogue.by_name[b"d"].number != first
     other = node.tcp()
     assert other.ask("use-db d t") == "error Invalid token \n"
     assert other.ask("use-db d other") == "ok \n"
@@ -369,9 +369,9 @@ def test_replicate_is_an_ordinary_write(node: MemoryNode) -> None:
 
 
 def test_an_election_raises_the_epoch(node: MemoryNode) -> None:
-    before = node.node.pipeline.journal.epoch
+    before = node.core.pipeline.journal.epoch
     node.admin("debug force-election")
-    assert node.node.pipeline.journal.epoch > before
+    assert node.core.pipeline.journal.epoch > before
 
 
 def test_list_dbs_as_json_reports_size_and_last_use() -> None:
@@ -392,7 +392,7 @@ def test_list_dbs_as_json_reports_size_and_last_use() -> None:
     assert [one["name"] for one in listed] == ["$admin", "d", "é"]
     d, other = listed[1:]
     # The stored hash of the database's token also counts towards the size.
-    token = len(node.node.catalogue.by_name[b"d"].value(b"$$token") or b"") + len("$$token")
+    token = len(node.core.catalogue.by_name[b"d"].value(b"$$token") or b"") + len("$$token")
     assert (d["keys"], d["bytes"], d["strategy"]) == (2, len("k12345") + token, "none")
     assert (d["connections"], d["watched_keys"]) == (1, 1)
     assert str(d["last_write"]).startswith("2026-01-01T00:00:00")

@@ -12,7 +12,7 @@ def test_a_stopped_node_removes_no_keys(node: MemoryNode) -> None:
     page = node.page("board", session="secret")
     page.call("set", key="a", value=1, ephemeral=True)
     page.call("set", key="b", value=1, ttl_ms=500)
-    node.node.stop()
+    node.core.stop()
     assert node.timers() == []
 
 
@@ -87,12 +87,12 @@ def test_a_key_rewritten_while_its_session_is_being_ended_is_kept() -> None:
     """The client can reconnect while the request to end its session waits for a primary."""
     node = MemoryNode()
     node.admin("create-db d t")
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     page = node.page("d", "t", session="s")
     for key in ("again", "before"):
         page.call("set", key=key, value=1, ephemeral=True)
     (owner,), index = database.lifetimes.by_owner, node.oplog.last.index
     node.page("d", "t", session="s").call("set", key="again", value=2, ephemeral=True)
-    node.node.expiry.end_owner(database, owner, index)
+    node.core.expiry.end_owner(database, owner, index)
     node.settle()
     assert (database.value(b"again"), database.value(b"before")) == (b"2", None)

@@ -25,11 +25,11 @@ def test_a_step_grows_by_the_keys_that_were_written_since_the_previous_one(
     node = MemoryNode()
     node.admin("create-db cache tok")
     page = node.page("cache")
-    lifetimes = node.node.catalogue.by_name[b"cache"].lifetimes.by_key
+    lifetimes = node.core.catalogue.by_name[b"cache"].lifetimes.by_key
     write_keys(page, "old", expected + 3 * AT_ONCE, ttl_ms=500)
     # The test runs the steps itself, so that it can write between them.
     work = Mock(return_value=Deferred())
-    monkeypatch.setattr(node.node.expiry, "_scheduler", Mock(work=work))
+    monkeypatch.setattr(node.core.expiry, "_scheduler", Mock(work=work))
     node.clock.advance(1)
     (steps,) = work.call_args.args
 
@@ -53,11 +53,11 @@ def test_a_write_enlarges_the_step_of_only_one_of_several_removals(
     for owner, page in enumerate(pages):
         for number in range(3 * AT_ONCE):
             page.call("set", key=f"online/{owner}/{number}", value=1, ephemeral=True)
-    database = node.node.catalogue.by_name[b"cache"]
+    database = node.core.catalogue.by_name[b"cache"]
     work = Mock()
-    monkeypatch.setattr(node.node.expiry, "_scheduler", Mock(work=work))
+    monkeypatch.setattr(node.core.expiry, "_scheduler", Mock(work=work))
     for name in database.lifetimes.by_owner:
-        node.node.expiry.end_owner(database, name, index=10**9)
+        node.core.expiry.end_owner(database, name, index=10**9)
     removals = [call.args[0] for call in work.call_args_list]
     for steps in removals:
         next(steps)

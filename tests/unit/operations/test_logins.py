@@ -24,7 +24,7 @@ def test_admin_login_needs_the_name_the_password_and_an_existing_database(node: 
     page = node.page()
     for user, token in ((USER, "tok"), ("ann", PASSWORD), ("", PASSWORD)):
         assert kind(page.call("login", database="board", user=user, token=token)) == "unauthorized"
-    assert node.node.counters.failed_logins == 3
+    assert node.core.counters.failed_logins == 3
     assert kind(page.call("login", database="other", user=USER, token=PASSWORD)) == "not_found"
     assert kind(page.call("command", text="cluster-state")) == "forbidden"
 
@@ -52,4 +52,4 @@ def test_a_guess_of_the_password_counts_even_if_no_token_can_be_checked(
     busy = CommandError(b"too many logins wait")
     monkeypatch.setattr(ScryptSecrets, "verify", lambda *_: fail(busy))
     node.page().call("login", database="board", user=USER, token="guess")
-    assert node.node.counters.failed_logins == 1
+    assert node.core.counters.failed_logins == 1

@@ -15,6 +15,6 @@ def test_a_plugin_that_is_installed_in_the_folder_of_twisted_keeps_its_frames() 
     failure = Failure(ValueError())
     paths = [folder / "internet/defer.py", folder / "plugins/cards.py"]
     failure.frames = [("run", str(path), 1, (), ()) for path in paths]
-    errors = MemoryNode().node.plugin_calls.recent_errors
+    errors = MemoryNode().node.core.plugin_calls.recent_errors
     errors.add(b"d", "transaction", "run", failure)
     assert errors.of(b"d")[0].traceback == f'File "{paths[1]}", line 1, in run'

@@ -259,8 +259,8 @@ def test_sessions_share_a_window_until_the_last_one_leaves(node: MemoryNode) -> 
     for page in pages:
         page.call("watch", query=query)
     key_index, subscriptions = (
-        node.node.catalogue.by_name[b"board"].key_index,
-        node.node.pipeline.subscriptions,
+        node.core.catalogue.by_name[b"board"].key_index,
+        node.core.pipeline.subscriptions,
     )
     assert len(key_index.followers[b"q/"]) == 1
     pages[0].call("unwatch", query=query)
@@ -279,14 +279,14 @@ def test_a_slow_reader_gets_only_the_current_window(node: MemoryNode) -> None:
     windows.shown(top)
     count, (session,) = (
         len(windows.messages),
-        node.node.catalogue.by_name[b"board"].watchers[top.encode()].values(),
+        node.core.catalogue.by_name[b"board"].watchers[top.encode()].values(),
     )
     for client in session:
-        node.node.pipeline.session_manager.set_paused(client, True)
+        node.core.pipeline.session_manager.set_paused(client, True)
     for number in range(50):
         writer.call("set", key=f"q/{number}", value={"votes": number})
     for client in session:
-        node.node.pipeline.session_manager.set_paused(client, False)
+        node.core.pipeline.session_manager.set_paused(client, False)
     node.settle()
     assert [key for key, _ in windows.shown(top)] == ["q/49", "q/48", "q/47"]
     (message,) = windows.messages[count:]
@@ -314,7 +314,7 @@ def test_a_change_of_rights_ends_a_live_query(node: MemoryNode) -> None:
     assert [message["params"] for message in page.messages()] == [
         {"patterns": [name], "reason": "rights"}
     ]
-    assert not node.node.catalogue.by_name[b"board"].key_index.followers
+    assert not node.core.catalogue.by_name[b"board"].key_index.followers
 
 
 def test_a_session_has_a_limit_of_live_queries() -> None:
@@ -361,10 +361,10 @@ def test_the_session_that_fills_the_memory_with_windows_gives_way() -> None:
     assert all("window" in page.call("watch", query=TOP | {"limit": 1000}) for page in sharing)
     for limit in range(990, 1000):
         greedy.call("watch", query=TOP | {"limit": limit})
-    assert node.node.counters.watches_refused
+    assert node.core.counters.watches_refused
     assert not greedy.closed
     assert "window" in sharing[0].call("watch", query=TOP | {"limit": 999})
-    assert node.node.counters.watches_closed == 1
+    assert node.core.counters.watches_closed == 1
 
 
 def test_a_secondary_keeps_windows_and_forwards_the_removal_of_a_pattern() -> None:
@@ -384,7 +384,7 @@ def test_a_secondary_keeps_windows_and_forwards_the_removal_of_a_pattern() -> No
 
 
 def test_the_memory_of_a_window_is_counted_by_its_contents(node: MemoryNode) -> None:
-    page, subscriptions = node.page("board"), node.node.pipeline.subscriptions
+    page, subscriptions = node.page("board"), node.core.pipeline.subscriptions
     page.call("watch", query={"pattern": "q/*", "limit": 1000})
     assert subscriptions.total < 3_000
     fill(page, 500)

@@ -23,7 +23,7 @@ def test_a_secondary_that_is_cut_off_hides_a_key_past_its_ttl(keys_at_once: int)
     nodes.isolate(3)
     assert line.ask("keys k/*") == "keys ,k/brief,k/long\nok \n"
     nodes.run(3.0)
-    assert nodes.nodes[3].node.catalogue.by_name[b"d"].value(b"k/brief") == b"1"
+    assert nodes.nodes[3].node.core.catalogue.by_name[b"d"].value(b"k/brief") == b"1"
     assert line.ask("keys k/*") == "keys ,k/long\nok \n"
     assert line.ask("get k/brief") == "value <Empty>\nok \n"
 

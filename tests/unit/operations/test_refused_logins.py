@@ -59,7 +59,7 @@ def test_an_incomplete_use_db_has_the_error_of_nundb_and_is_no_failed_login(
 ) -> None:
     error = "error use-db must be followed by a database name and a token \n"
     assert node.tcp().ask("use d") == node.tcp().ask("use-db") == error
-    assert node.node.counters.failed_logins == 0
+    assert node.core.counters.failed_logins == 0
 
 
 def test_the_rest_of_an_admins_request_does_not_run_in_the_previous_database(

@@ -65,7 +65,7 @@ def renew(page: PageConnection, key: str, **params: Any) -> Any:
 
 def at_another_node(site: Site, user: str) -> PageConnection:
     """Log in so that the session's ephemeral keys belong to another node."""
-    part = site.node.node.presence
+    part = site.node.core.presence
     address, part._address = part._address, b"other:3014"
     page = site.visitor(user, session=NAME)
     part._address = address
@@ -166,7 +166,7 @@ def test_an_absent_owner_gets_time_for_its_back_off_after_a_failover(fault: str)
             nodes.nodes[place].crash()
         nodes.run(40)
         nodes.start(3)
-    nodes.until(lambda: any(nodes.nodes[place].node.node_state.is_primary for place in (2, 3)))
+    nodes.until(lambda: any(nodes.nodes[place].node.core.node_state.is_primary for place in (2, 3)))
     database = nodes.asked.catalogue.by_name[b"d"]
     assert 19.5 < nodes.until(lambda: database.value(b"lock") is None) < 22
 
@@ -181,7 +181,7 @@ def test_an_absent_owner_gets_time_for_its_back_off_after_a_restart(place: int) 
     ask(nodes, holder, "set", key="lock", value=1, ephemeral=True)
     nodes.nodes[place].crash()
     nodes.start(place)
-    database = nodes.nodes[3].node.catalogue.by_name[b"d"]
+    database = nodes.nodes[3].node.core.catalogue.by_name[b"d"]
     assert 19.5 < nodes.until(lambda: database.value(b"lock") is None) < 25
 
 
@@ -191,7 +191,7 @@ def test_a_restarted_node_without_any_write_removes_the_keys_of_an_absent_owner(
     node.admin("create-db d t")
     node.page("d", "t", session=NAME).call("set", key="lock", value=1, ephemeral=True)
     node = restarts.start(restarts.killed(files))
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     node.clock.advance(19)
     assert database.value(b"lock") == b"1"
     node.clock.advance(3)
@@ -251,7 +251,7 @@ def test_a_barrier_does_not_prolong_the_grace_period(site: Site) -> None:
     page.call("set", key="online/1", value=1, ephemeral=True)
     page.close()
     for _ in range(7):
-        site.node.node.state.decide(BEGIN_EPOCH, ADMIN_ID, b"barrier", b"")
+        site.node.core.state.decide(BEGIN_EPOCH, ADMIN_ID, b"barrier", b"")
         site.node.clock.advance(1)
     assert site.value("online/1") is None
 
@@ -283,7 +283,7 @@ def test_a_key_is_removed_while_the_rules_of_its_owner_wait_for_the_key_index() 
     site = Site('[keys."online/{id}"]\nread = "exists members/*"\nwrite = "anyone"')
     page = site.visitor("ann", session=NAME)
     page.call("set", key="online/1", value=1, ephemeral=True)
-    site.node.node.catalogue.by_name[b"d"].key_index.discard()
+    site.node.core.catalogue.by_name[b"d"].key_index.discard()
     assert "version" in site.back_end.call("remove", key="online/1")
     assert events(page) == []
 
@@ -307,7 +307,7 @@ def test_keys_move_in_batches_whatever_the_rate_and_keep_their_ttl(
 def test_a_key_that_was_overwritten_without_its_lifetime_does_not_move(site: Site) -> None:
     at_another_node(site, "ann").call("call", name="sit")
     node = site.node.node
-    node.state.change(node.catalogue.by_name[b"d"], SET, b"seats/1", b"1", 7)
+    node.state.change(node.core.catalogue.by_name[b"d"], SET, b"seats/1", b"1", 7)
     page = site.visitor("ann", session=NAME)
     assert page.call("renew") == {"more": False}
     page.close()
@@ -363,7 +363,7 @@ def test_a_key_that_a_write_has_taken_stays_away(
     db.driver.run(0.1)
     if is_connected:
         # A client that was told does not depend on the node's memory.
-        site.node.node.catalogue.by_name[b"d"].lifetimes._disowned.clear()
+        site.node.core.catalogue.by_name[b"d"].lifetimes._disowned.clear()
     away(db, 20)
     come_back(db)
     assert site.value("online/1") is None

@@ -133,5 +133,5 @@ def test_names_without_connections_or_keys_are_forgotten(site: Site) -> None:
     page.call("set", key="lock", value=1, ephemeral=True)
     leave(page)
     site.node.clock.advance(2)
-    presence = site.node.node.presence
+    presence = site.node.core.presence
     assert (presence._connected, presence._absent_since) == ({}, {})

@@ -67,11 +67,11 @@ def test_a_caller_without_a_user_gets_only_public_reads_and_no_writes() -> None:
     )
     page = site.node.page()
     assert page.call("login", database="d", session="s")["user"] is None
-    index = site.node.node.journal.index
+    index = site.node.core.journal.index
     assert keys(page.call("get", pattern="a/*")) == []
     assert refused(page.call("get", key="b")) == ("forbidden", "b", "read")
     assert kind(page.call("set", key="a/1", value=1, once=1)) == "forbidden"
-    assert site.node.node.journal.index == index
+    assert site.node.core.journal.index == index
 
 
 def test_rest_accepts_visitors_but_creates_no_anonymous_users() -> None:
@@ -250,7 +250,7 @@ def test_the_index_of_a_board_has_only_its_keys_and_is_dropped_when_unused() -> 
         assert keys(ann.call("get", pattern=f"cards/signed:ann/{number}/*", order_by="at")) == []
     site.admin.call("set_rules", text=QA)
     site.node.clock.advance(IDLE_SECONDS + SWEEP_SECONDS)
-    assert site.node.node.catalogue.by_name[b"d"].key_index.followers == {}
+    assert site.node.core.catalogue.by_name[b"d"].key_index.followers == {}
 
 
 @pytest.mark.parametrize(
@@ -319,8 +319,8 @@ def test_a_watch_continues_while_another_key_allows_it_and_is_freed_on_close() -
     assert methods(bob) == ["changes"]
     bob.close()
     assert (
-        node.catalogue.by_name[b"d"].key_index.followers,
-        node.pipeline.subscriptions.total,
+        node.core.catalogue.by_name[b"d"].key_index.followers,
+        node.core.pipeline.subscriptions.total,
     ) == (
         {},
         0,
@@ -365,7 +365,7 @@ def send_unread(page: PageConnection, *calls: tuple[str, dict]) -> None:
 def test_changes_queued_before_a_token_expired_are_not_sent_after_a_login() -> None:
     site = Site(BOARDS)
     site.set({MEMBER: True})
-    expires = site.node.node.revoker.clock.wall() + 3
+    expires = site.node.core.revoker.clock.wall() + 3
     bob = site.node.page("d", signed(sub="bob", permissions=None, exp=expires))
     bob.call("watch", patterns=[BOARD + "*"])
     bob.protocol.pauseProducing()
@@ -391,7 +391,7 @@ def test_changes_queued_for_a_role_are_not_sent_after_the_role_is_lost() -> None
 def test_the_work_for_a_key_does_not_grow_with_the_watches_that_depend_on_it() -> None:
     site = Site(BOARDS)
     site.set({MEMBER: True})
-    bob, key_index = site.visitor("bob"), site.node.node.catalogue.by_name[b"d"].key_index
+    bob, key_index = site.visitor("bob"), site.node.core.catalogue.by_name[b"d"].key_index
     patterns = [f"{BOARD}{number}" for number in range(100)]
     bob.call("watch", patterns=patterns)
     assert sum(map(len, key_index.followers.values())) == 1

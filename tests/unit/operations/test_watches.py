@@ -152,7 +152,7 @@ def test_a_large_write_reaches_its_own_watch_before_the_response(node: MemoryNod
 def test_a_slow_reader_gets_its_written_key_and_the_response_first(
     node: MemoryNode,
 ) -> None:
-    page, set_paused = watching(node, "*"), node.node.pipeline.session_manager.set_paused
+    page, set_paused = watching(node, "*"), node.core.pipeline.session_manager.set_paused
     set_paused(page.protocol.session, True)
     write(node, *[f"set other{n} {'x' * 30_000}" for n in range(10)])
     set_paused(page.protocol.session, False)
@@ -184,7 +184,7 @@ def test_a_stalled_reader_is_disconnected_when_its_queue_exceeds_a_limit(
     page.protocol.pauseProducing()
     write(node, *(f"set {number:04000} 1" for number in range(101)))
     assert page.transport.aborted
-    assert node.node.pipeline.subscriptions.total == 0
+    assert node.core.pipeline.subscriptions.total == 0
 
 
 def test_a_listing_says_whether_there_is_more(node: MemoryNode) -> None:
@@ -203,7 +203,7 @@ def test_a_message_is_delivered_once_and_dropped_for_a_slow_reader(node: MemoryN
     node.page("board").send('{"method":"publish","params":{"key":"a","value":[1,\n2]}}')
     (text,) = page.received()
     assert '"value":[1,2]' in text
-    assert (slow.received(), node.node.counters.messages_dropped) == ([], 1)
+    assert (slow.received(), node.core.counters.messages_dropped) == ([], 1)
 
 
 def test_a_client_that_ignores_a_ping_is_closed_after_ten_seconds() -> None:
@@ -211,7 +211,7 @@ def test_a_client_that_ignores_a_ping_is_closed_after_ten_seconds() -> None:
     silent, alive = node.page(), node.page()
     node.clock.advance(34.0)
     alive.deliver(client_frame(b"", 10))
-    assert node.node.counters.idle_closed == 0
+    assert node.core.counters.idle_closed == 0
     node.clock.advance(2.0)
     assert [one.protocol.session.status.closed for one in (silent, alive)] == [True, False]
 

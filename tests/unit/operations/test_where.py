@@ -189,7 +189,7 @@ def test_a_write_examines_only_the_windows_that_it_concerns(
     pages: list[PageConnection] = [node.page("board") for _ in range(40 // each)]
     windows = [Windows(page) for page in pages]
     names = [windows[n // each].watch(pattern="k/*", **options(f"{n:02}m")) for n in range(40)]
-    assert len(node.node.catalogue.by_name[b"board"].key_index.followers[b"k/"]) == 1
+    assert len(node.core.catalogue.by_name[b"board"].key_index.followers[b"k/"]) == 1
     examined, match = set(), WindowTopic.match
 
     def noting(topic: WindowTopic) -> bool:

@@ -151,7 +151,7 @@ def test_a_visitor_has_few_saved_sessions_however_many_it_names(
     for number in range(40):
         page = site.visitor("ann")
         assert "version" in page.call("increment", key="free/1", once=1, session=str(number))
-    assert len(site.node.node.catalogue.by_name[b"d"].response_sizes) == 4
+    assert len(site.node.core.catalogue.by_name[b"d"].response_sizes) == 4
 
 
 @pytest.mark.parametrize(

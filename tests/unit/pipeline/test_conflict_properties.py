@@ -104,7 +104,7 @@ class Case:
 
     @property
     def database(self) -> StoredDatabase:
-        return self.node.node.catalogue.by_name[b"d"]
+        return self.node.core.catalogue.by_name[b"d"]
 
     def able(self, key: str) -> list[Arbiter]:
         return [arbiter for arbiter in self.arbiters if arbiter.may(key)]

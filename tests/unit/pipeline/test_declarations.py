@@ -31,7 +31,7 @@ from tests.support.inputs.examples import USER as ANN
 from tests.support.memory_nodes.plugins import APPS, Commands
 from tests.support.memory_sets.all_roles import KINDS, PRIMARY, ROLES, AllRoles, Asker
 
-REGISTRY: Final = MemoryNode(plugins=[Commands()]).node.registry
+REGISTRY: Final = MemoryNode(plugins=[Commands()]).node.core.registry
 EXAMPLES: Final = examples_of(REGISTRY)
 ADMIN: Final = (f"auth {USER} {PASSWORD}", f"use-db {DATABASE} {PASSWORD}")
 LINEARIZABLE: Final = "read-concern linearizable"
@@ -98,11 +98,11 @@ def alone(example: Example) -> tuple[bool | None, bool]:
     prepare_files(node.node, "d", example.operation)
     asker = Asker(node, example, "d")
     asker.prepare(ADMIN)
-    before = node.node.journal.index
+    before = node.core.journal.index
     asker.ask()
     node.clock.advance(LIMIT)
     assert asker.read()
-    return asker.is_refused, node.node.journal.index > before
+    return asker.is_refused, node.core.journal.index > before
 
 
 def concerns_of(kind: str) -> list[tuple[str, ...]]:
@@ -148,8 +148,8 @@ def data_of(nodes: AllRoles) -> set[tuple[int, LogEntry]]:
     return {
         (node.place, entry)
         for node in nodes.running()
-        for database in node.node.catalogue.by_name.values()
-        if database is not node.node.catalogue.admin
+        for database in node.core.catalogue.by_name.values()
+        if database is not node.core.catalogue.admin
         for shard in database.shards
         for key, entry in shard.items()
         if not key.startswith((*SERVER_PREFIXES, b"$connections"))

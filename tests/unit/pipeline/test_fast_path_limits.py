@@ -113,10 +113,10 @@ def test_only_the_listed_kinds_bypass_the_writer(kind: str, dialect: str) -> Non
     node = MemoryNode()
     client = connect(node, dialect)
     client.deliver(encode_write(dialect, "set", "a", 1))
-    before = node.node.journal.index
+    before = node.core.journal.index
     with mock.patch.object(Writer, "write", autospec=True, side_effect=Writer.write) as write:
         client.deliver(encode_write(dialect, kind, "a", 2))
-    has_bypassed = node.node.journal.index > before and not write.called
+    has_bypassed = node.core.journal.index > before and not write.called
     assert has_bypassed == (dialect in FAST_DIALECTS[kind])
 
 
@@ -124,7 +124,7 @@ def outcome(limits: Limits, dialect: str, chunks: list[bytes]) -> tuple[bytes, l
     """Send input to a new node; return its responses, and the keys and values that it logs."""
     node = MemoryNode(limits=limits)
     client = connect(node, dialect)
-    before = node.node.journal.index
+    before = node.core.journal.index
     for chunk in chunks:
         client.deliver(chunk)
     logged = [(entry[KEY], entry[VALUE]) for batch in node.oplog.read(before) for entry in batch]

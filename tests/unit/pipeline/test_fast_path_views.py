@@ -17,7 +17,7 @@ def test_a_view_keeps_the_entries_that_fast_paths_replace() -> None:
     page.call("login", database="d", token="t")
     page.call("set", key="a", value=1)
     page.call("set", key="b", value=1)
-    pipeline = node.node.pipeline
+    pipeline = node.core.pipeline
     session = page.protocol.session
     database = session.identity.database
     before = [database.find(b"a"), database.find(b"b")]

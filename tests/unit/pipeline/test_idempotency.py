@@ -61,7 +61,7 @@ def test_a_large_table_saves_only_short_responses(
     assert kind(second.call("transaction", **long)) == "outcome_unknown"
     assert [second.call("increment", key="n0", once=2)["value"] for _ in "12"] == [3, 3]
     first.call("set", key="k", value=1, once=2, answered=1)
-    assert node.node.catalogue.by_name[b"board"].response_bytes < 200
+    assert node.core.catalogue.by_name[b"board"].response_bytes < 200
 
 
 @pytest.mark.many_cases
@@ -70,7 +70,7 @@ def test_a_session_keeps_nothing_of_past_requests(node: MemoryNode) -> None:
     for _ in range(3 * key_expiry.SPARE):
         page.call("set", key="k", value=1, ttl_ms=10**9)
     assert len(page.protocol.session.encoding.answered) < 100
-    assert len(node.node.expiry._heap) <= 2 * key_expiry.SPARE
+    assert len(node.core.expiry._heap) <= 2 * key_expiry.SPARE
 
 
 def test_the_retry_of_a_refused_write_gets_the_same_refusal(node: MemoryNode) -> None:

@@ -142,8 +142,8 @@ def test_a_restore_affects_only_earlier_writes(node: MemoryNode, minutes: int) -
 
 def test_the_mark_of_an_eviction_by_release_2_2_is_no_restore(node: MemoryNode) -> None:
     token = retry_token(node)
-    database = node.node.catalogue.by_name[b"board"]
-    node.node.pipeline.state.set_coalesced(database, RESTORED, b"0")
+    database = node.core.catalogue.by_name[b"board"]
+    node.core.pipeline.state.set_coalesced(database, RESTORED, b"0")
     assert retry(node.page("board", session="a"), token) == 1
 
 
@@ -196,7 +196,7 @@ def test_the_refusal_of_a_retry_survives_a_failover(attempts: list[bool]) -> Non
     for again in attempts:
         refusal = kind(page.call("set", **update, again=again))
     write_as(site, "bob", 1)
-    site.node.node.response_expiry.become_primary()
+    site.node.core.response_expiry.become_primary()
     assert kind(page.call("set", **update)) == refusal
 
 
@@ -208,10 +208,10 @@ def test_beyond_a_rate_a_refused_retry_is_postponed_and_not_logged() -> None:
     refused = kinds.count("forbidden")
     assert 10 < refused < 60
     assert set(kinds[refused:]) == {"rate_limited"}
-    index = site.node.node.journal.index
+    index = site.node.core.journal.index
     postponed = page.call("set", **forbidden, once=refused + 1)["data"]
     assert postponed["retry"]
-    assert site.node.node.journal.index == index
+    assert site.node.core.journal.index == index
     site.node.clock.advance(postponed["retry_after_ms"] / 1000)
     assert kind(page.call("set", **forbidden, once=refused + 1)) == "forbidden"
 
@@ -225,7 +225,7 @@ def test_sessions_use_only_a_share_of_the_memory() -> None:
         page = node.page("board" if number > 150 else "idle", session=str(number))
         page.call("increment", key="n", once=1)
         page.close()
-    assert node.node.catalogue.memory.used < 0.14 * limit
+    assert node.core.catalogue.memory.used < 0.14 * limit
     assert "version" in node.page("board").call("set", key="large", value="x" * (limit // 2))
     assert retry(node.page("board", session="151"), token) == UNKNOWN
     assert retry(node.page("board", session="1990"), token) == 1_840

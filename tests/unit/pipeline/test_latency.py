@@ -25,13 +25,13 @@ def totals(histogram: Histogram) -> tuple[int, float]:
 
 def watch_latency(node: MemoryNode) -> Callable[[], dict[str, tuple[int, float]]]:
     """Return a function that reports the count and the mean of the requests since this call."""
-    counters = node.node.counters
+    counters = node.core.counters
     histograms = {"read": counters.read_latency, "write": counters.write_latency}
-    node.node.pipeline.end_interval()
+    node.core.pipeline.end_interval()
     before = {kind: totals(histogram) for kind, histogram in histograms.items()}
 
     def report() -> dict[str, tuple[int, float]]:
-        node.node.pipeline.end_interval()
+        node.core.pipeline.end_interval()
         found = {}
         for kind, histogram in histograms.items():
             count, seconds = totals(histogram)
@@ -234,13 +234,13 @@ def test_the_console_shows_the_mean_if_half_of_the_requests_are_slow(pairs: int)
     client = node.user()
     admin = node.page("$admin", PASSWORD, user=USER)
     node.clock.advance(SAMPLE_SECONDS)
-    node.node.sampler.sample()
+    node.core.sampler.sample()
     node.hold()
     for _ in range(pairs):
         client.send("get a")
         client.send("set k 1")
         flush_slowly(node)
-    node.node.sampler.sample()
+    node.core.sampler.sample()
     sample = admin.call("figures")["samples"][-1]
     assert (sample["latency_ms"], sample["latency_p99_ms"]) == (13.0, 50.0)
 

@@ -55,7 +55,7 @@ def test_writes_run_once_wherever_a_crash_tears_the_log() -> None:
     recovered = set()
     for size in range(files.size(LOG), begin, -30):
         restarted = start(killed(files, size))
-        recovered.add(restarted.node.catalogue.by_name[b"d"].value(b"n"))
+        recovered.add(restarted.node.core.catalogue.by_name[b"d"].value(b"n"))
         page = restarted.page("d", "t", session="s")
         page.deliver(increments(range(1, 8), again=True))
         assert values(page) == list(range(1, 8))
@@ -103,7 +103,7 @@ def test_a_state_check_between_two_writes_of_one_turn_raises_no_alarm() -> None:
     page.protocol.dataReceived(increments([2]))
     nodes.run(0.5)
     assert values(page) == [1, 2]
-    assert nodes.nodes[1].node.counters.states_differed == 0
+    assert nodes.nodes[1].node.core.counters.states_differed == 0
     assert primary.peers.progress[2].agreed is not None
 
 

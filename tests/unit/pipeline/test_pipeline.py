@@ -212,7 +212,7 @@ def test_a_watcher_that_does_not_read_is_closed_and_counted() -> None:
         quick.received()
     assert slow.transport.aborted
     assert slow.closed
-    assert node.node.counters.watchers_closed == 1
+    assert node.core.counters.watchers_closed == 1
     assert not quick.closed
     assert writer.ask("get $connections") == "value 2\nok \n"
 
@@ -230,7 +230,7 @@ def test_the_largest_backlogs_are_closed_when_total_output_exceeds_its_limit() -
     for _ in range(20):
         writer.send("set k " + "x" * 300)
         quick.received()
-    assert node.node.counters.watchers_closed == 0
+    assert node.core.counters.watchers_closed == 0
     # So far 3 * 60 KB + 10 * 12 KB are queued. Another 13 * 24 KB exceeds the total limit.
     for _ in range(40):
         writer.send("set k " + "x" * 300)
@@ -238,25 +238,25 @@ def test_the_largest_backlogs_are_closed_when_total_output_exceeds_its_limit() -
     closed = [client.transport.aborted for client in maximum]
     assert any(closed)
     assert not any(client.transport.aborted for client in (*few, quick, writer))
-    assert node.node.counters.watchers_closed == sum(closed)
+    assert node.core.counters.watchers_closed == sum(closed)
     # Clients that were closed or that resume reading no longer count towards the total.
     for client in few:
         client.transport.producer.resumeProducing()
         node.settle()
         client.received()
-    before = node.node.counters.watchers_closed
+    before = node.core.counters.watchers_closed
     for _ in range(100):
         writer.send("set k " + "x" * 3000)
         for client in (quick, *few):
             client.received()
-    assert node.node.counters.watchers_closed <= before + closed.count(False)
+    assert node.core.counters.watchers_closed <= before + closed.count(False)
     assert not any(client.transport.aborted for client in (*few, quick, writer))
 
 
 def test_output_for_a_closed_session_does_not_count_towards_the_total() -> None:
     node = MemoryNode(limits=Limits(output_limit=100_000, output_total=400_000))
     node.admin("create-db d t").close()
-    delivery = node.node.pipeline.delivery
+    delivery = node.core.pipeline.delivery
     for _ in range(20):
         slow = connect(node, "watch k")
         slow.transport.producer.pauseProducing()
@@ -268,7 +268,7 @@ def test_output_for_a_closed_session_does_not_count_towards_the_total() -> None:
     assert not delivery._slow_readers._waiting_for
     quick = connect(node, "watch k")
     assert quick.ask("set k 1").endswith("ok \n")
-    assert node.node.counters.watchers_closed == 0
+    assert node.core.counters.watchers_closed == 0
 
 
 class Ticking(MemoryNode):
@@ -281,7 +281,7 @@ class Ticking(MemoryNode):
             clock.now += seconds
             return clock.now
 
-        self.node.pipeline.scheduler.seconds = look
+        self.node.core.pipeline.scheduler.seconds = look
 
 
 def test_a_busy_client_yields_to_others_when_its_turn_is_over() -> None:
@@ -310,10 +310,10 @@ def test_a_change_for_many_watchers_is_sent_in_slices() -> None:
     writer = connect(node)
     writer.protocol.dataReceived(b"set k 1\n")
     shares = []
-    node.node.pipeline.batches.commit()
-    while node.node.pipeline.delivery.busy:
+    node.core.pipeline.batches.commit()
+    while node.core.pipeline.delivery.busy:
         shares.append(sum(bool(watcher.taken()) for watcher in watchers))
-        node.node.pipeline.delivery.pump()
+        node.core.pipeline.delivery.pump()
     shares.append(sum(bool(watcher.taken()) for watcher in watchers))
     assert sum(shares) == 10
     assert max(shares) <= 3
@@ -344,14 +344,14 @@ def test_a_closed_connection_leaves_nothing_behind(node: MemoryNode) -> None:
     client, other = connect(node, "watch a", "watch b"), connect(node, "watch $connections")
     client.protocol.dataReceived(b"set a 1\n")
     client.close()
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     assert b"a" not in database.watchers
     assert b"b" not in database.watchers
     assert other.received() == "changed $connections 1\nchanged-version $connections 2 1\n"
     assert other.ask("get a") == "value 1\nok \n"
-    assert node.node.counters.connections == 1
+    assert node.core.counters.connections == 1
     other.close()
-    assert node.node.counters.connections == 0
+    assert node.core.counters.connections == 0
     assert not database.watchers
     assert not database.sessions
 
@@ -375,7 +375,7 @@ def test_reads_of_removed_keys_leave_no_tombstones(node: MemoryNode) -> None:
     client = connect(node, "set a 1", "set b 1")
     client.send("remove a\nremove b\nset b 2\nget a\nget b")
     assert client.received() == "ok \nok \nok \nvalue <Empty>\nok \nvalue 2\nok \n"
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     assert database.find(b"a") is None
     assert [op[KEY] for shard in database.shards for op in shard.values() if op[0] is None] == []
 
@@ -388,7 +388,7 @@ def test_an_error_in_a_later_turn_ends_that_connection_alone(
     def broken(*arguments: object) -> NoReturn:
         raise ZeroDivisionError
 
-    monkeypatch.setitem(node.node.registry.operations, "ping", DeclaredOperation(broken))
+    monkeypatch.setitem(node.core.registry.operations, "ping", DeclaredOperation(broken))
     bad, good = connect(node), connect(node)
     bad.transport.producer.pauseProducing()
     bad.protocol.dataReceived(b"get k\nping\nget k\n")

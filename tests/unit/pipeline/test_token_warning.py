@@ -68,7 +68,7 @@ def test_a_waiting_crowd_postpones_the_warning_but_a_flood_does_not(
     for second in range(299):
         monkeypatch.setattr(Scheduler, "is_overloaded", second < calm_at)
         node.clock.advance(1)
-        was_behind |= node.node.pipeline.scheduler.is_behind_with_renewals
+        was_behind |= node.core.pipeline.scheduler.is_behind_with_renewals
     assert was_behind == (addresses > 30)
     (left,) = warnings_of(page)
     assert least <= left <= most

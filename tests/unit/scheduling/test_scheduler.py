@@ -89,14 +89,14 @@ def test_heavy_callers_get_at_most_half_while_the_back_end_is_active(
         caller.waits.clear()
     run(busy.clock, 2.0, [*callers, back_end])
     assert 0.3 < share(callers, key.encode(), 2.0) <= 0.5
-    assert busy.node.node.counters.heavy_pauses > 0
+    assert busy.node.core.counters.heavy_pauses > 0
 
 
 def test_a_heavy_caller_is_not_slowed_on_an_otherwise_idle_node(busy: Busy) -> None:
     alone = busy.reader("10.0.1.1", "eve", "dear")
     run(busy.clock, 2.0, [alone])
     assert share([alone], b"dear", 2.0) > 0.95
-    assert busy.node.node.counters.heavy_pauses == 0
+    assert busy.node.core.counters.heavy_pauses == 0
 
 
 def test_many_users_of_one_address_get_no_more_than_one_user_of_another(busy: Busy) -> None:
@@ -110,7 +110,7 @@ def test_a_heavy_user_is_still_heavy_after_reconnecting(busy: Busy) -> None:
     eve = busy.reader("10.0.1.1", "eve", "dear")
     run(busy.clock, 1.0, [eve])
     eve.page.close()
-    scheduler = busy.node.node.pipeline.scheduler
+    scheduler = busy.node.core.pipeline.scheduler
     assert scheduler.is_heavy(
         visitor_at(busy.node, "10.0.1.1", "eve").protocol.session.identity.account
     )
@@ -124,7 +124,7 @@ def test_a_request_over_http_is_charged_unless_it_has_the_token(busy: Busy, path
     for _ in range(3):
         assert busy.node.request(b"GET", b"", b"/v1/db/d/" + path)[0].startswith(b"HTTP/1.1 404")
     scheduler, number = (
-        busy.node.node.pipeline.scheduler,
+        busy.node.core.pipeline.scheduler,
         busy.site.admin.protocol.session.identity.database,
     )
     visitors = scheduler.accounts.of("192.168.1.1", (number.number, None))
@@ -158,7 +158,7 @@ def test_an_overloaded_node_reports_it_and_serves_its_back_end_and_health_check(
 def test_only_a_lasting_overload_is_a_warning(busy: Busy, bursts: int, levels: list[str]) -> None:
     with capturedLogs() as events:
         for _ in range(bursts):
-            busy.node.node.pipeline.scheduler._note_wait(2.0)
+            busy.node.core.pipeline.scheduler._note_wait(2.0)
             busy.clock.advance(20.0)
     overloads = [event for event in events if "is overloaded" in formatEvent(event)]
     assert [event["log_level"].name for event in overloads] == levels
@@ -198,7 +198,7 @@ def test_calls_that_waited_for_the_same_index_run_one_by_one_and_are_charged(
         clock.step(began + MS)
         longest = max(longest, clock.now - began)
     assert longest < 15 * MS
-    assert site.node.node.pipeline.scheduler.is_heavy(pages[0].protocol.session.identity.account)
+    assert site.node.core.pipeline.scheduler.is_heavy(pages[0].protocol.session.identity.account)
 
 
 def test_a_visitor_has_a_lower_limit_on_watches_than_a_client_with_a_token() -> None:
@@ -213,12 +213,12 @@ def test_an_ephemeral_key_is_kept_while_its_client_may_be_queued_for_admission(
 ) -> None:
     node, page = busy.node, busy.node.page("d", "t", session="ann")
     page.call("set", key="here", value="Ann", ephemeral=True)
-    scheduler = node.node.pipeline.scheduler
+    scheduler = node.core.pipeline.scheduler
     for _ in range(waiting):
         scheduler.admit("10.0.1.1", lambda: busy.clock.spend(10 * MS))
-    node.node.pipeline.session_manager.disconnect(page.protocol.session)
+    node.core.pipeline.session_manager.disconnect(page.protocol.session)
     run(busy.clock, 8.0, [])
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     assert database.value(b"here") == (value and value.encode())
 
 
@@ -226,7 +226,7 @@ def test_a_pause_of_the_process_during_a_request_costs_its_visitor_little(
     busy: Busy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(COSTS, b"frozen", 60.0)
-    page, scheduler = visitor_at(busy.node, "10.0.0.1", "ann"), busy.node.node.pipeline.scheduler
+    page, scheduler = visitor_at(busy.node, "10.0.0.1", "ann"), busy.node.core.pipeline.scheduler
     scheduler.trusted_at = busy.clock.now + 60.0
     send(page, "get", key="frozen")
     assert 0.0 < scheduler.pause_of(page.protocol.session.identity.account) < 1.0
@@ -240,7 +240,7 @@ def test_long_tasks_of_many_users_make_new_users_of_their_address_heavy(
         page = visitor_at(busy.node, "10.0.1.1", f"user{number}")
         for _ in range(each):
             call(page, "get", key=key)
-    scheduler = busy.node.node.pipeline.scheduler
+    scheduler = busy.node.core.pipeline.scheduler
     newcomer = scheduler.accounts.of("10.0.1.1", "new")
     assert scheduler.is_heavy(newcomer) == is_heavy
     assert not scheduler.is_heavy(scheduler.accounts.of("10.0.2.1", "new"))
@@ -249,7 +249,7 @@ def test_long_tasks_of_many_users_make_new_users_of_their_address_heavy(
 
 
 def test_the_pause_of_heavy_callers_does_not_grow_with_their_number(busy: Busy) -> None:
-    scheduler = busy.node.node.pipeline.scheduler
+    scheduler = busy.node.core.pipeline.scheduler
     for number in range(50):
         account = scheduler.accounts.of(f"10.0.1.{number}", "eve")
         busy.clock.spend(0.2)
@@ -262,7 +262,7 @@ def test_no_queue_runs_in_the_time_of_the_peers_after_a_slow_step(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     busy = Busy(monkeypatch)
-    scheduler = busy.node.node.pipeline.scheduler
+    scheduler = busy.node.core.pipeline.scheduler
     starts = []
 
     def slow_step() -> None:
@@ -277,7 +277,7 @@ def test_no_queue_runs_in_the_time_of_the_peers_after_a_slow_step(
 
 
 def test_a_flood_of_handshakes_has_priority_only_for_a_part_of_a_long_task(busy: Busy) -> None:
-    scheduler = busy.node.node.pipeline.scheduler
+    scheduler = busy.node.core.pipeline.scheduler
     starts = []
 
     def long_task() -> None:
@@ -294,7 +294,7 @@ def test_a_flood_of_handshakes_has_priority_only_for_a_part_of_a_long_task(busy:
 
 
 def test_slow_steps_of_back_ends_do_not_starve_visitors(busy: Busy) -> None:
-    scheduler = busy.node.node.pipeline.scheduler
+    scheduler = busy.node.core.pipeline.scheduler
     callers = []
 
     def slow_step(caller: str) -> None:
@@ -309,7 +309,7 @@ def test_slow_steps_of_back_ends_do_not_starve_visitors(busy: Busy) -> None:
 
 
 def test_handshakes_also_run_first_after_a_slow_step_that_was_never_queued(busy: Busy) -> None:
-    scheduler = busy.node.node.pipeline.scheduler
+    scheduler = busy.node.core.pipeline.scheduler
     order = []
     scheduler.run_soon(None, lambda: busy.clock.spend(0.4))
     scheduler.submit(None, lambda: order.append("request"))

@@ -37,7 +37,7 @@ class Busy:
         self.now = 10.0
         self.count = 0
         self._patch = patch
-        self.node.node.pipeline.scheduler.seconds = lambda: self.now
+        self.node.core.pipeline.scheduler.seconds = lambda: self.now
 
     def takes(self, seconds: float, owner: Any, name: str) -> None:
         """Let each call of a function, or of an operation in a dictionary, take some time."""
@@ -120,13 +120,13 @@ def test_many_slow_commands_on_one_connection_are_split_into_turns(
     busy: Busy, connect: Callable[[Busy], Connection], data: bytes, count: int
 ) -> None:
     client = connect(busy)
-    busy.takes(MS, busy.node.node.registry.operations, "keys")
+    busy.takes(MS, busy.node.core.registry.operations, "keys")
     assert busy.longest(lambda: client.protocol.dataReceived(data)) <= LONGEST
     assert busy.count == count
 
 
 def test_one_slow_command_from_each_of_many_connections_is_split_into_turns(busy: Busy) -> None:
-    busy.takes(MS, busy.node.node.registry.operations, "keys")
+    busy.takes(MS, busy.node.core.registry.operations, "keys")
     clients = [lines(busy) for _ in range(100)]
 
     def arrive() -> None:
@@ -139,7 +139,7 @@ def test_one_slow_command_from_each_of_many_connections_is_split_into_turns(busy
 
 @pytest.mark.parametrize("line", [b"\n", b"x\n", b"get\n", b"auth a b\n"])
 def test_a_flood_of_refused_lines_is_split_into_turns(busy: Busy, line: bytes) -> None:
-    busy.takes(0.02 * MS, busy.node.node.pipeline.dispatcher, "parse")
+    busy.takes(0.02 * MS, busy.node.core.pipeline.dispatcher, "parse")
     client = lines(busy)
     busy.count = 0
     assert busy.longest(lambda: client.protocol.dataReceived(line * 2_000)) <= LONGEST
@@ -243,8 +243,8 @@ def test_removing_many_watches_is_split_into_turns(busy: Busy, closes: bool) -> 
         assert client.taken() == b"ok \nvalue <Empty>\nok \n"
     assert busy.count == count
     assert other.ask("set 7 x") == "ok \n"
-    assert not busy.node.node.catalogue.by_name[b"d"].watchers
-    assert busy.node.node.pipeline.subscriptions.total == 0
+    assert not busy.node.core.catalogue.by_name[b"d"].watchers
+    assert busy.node.core.pipeline.subscriptions.total == 0
 
 
 @pytest.mark.parametrize(
@@ -257,5 +257,5 @@ def test_a_blocking_call_that_need_not_wait_queues_no_task(method: str, params: 
     page = node.page()
     call(page, "login", database="d", token="t")
     send(page, method, **params)
-    assert node.node.pipeline.scheduler.waiting_requests == 0
+    assert node.core.pipeline.scheduler.waiting_requests == 0
     assert "result" in page.messages()[-1]

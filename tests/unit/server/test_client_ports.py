@@ -26,7 +26,7 @@ def node() -> MemoryNode:
 def ports(node: MemoryNode) -> ClientPorts:
     ports = ClientPorts(
         NodeConfig(user="admin", password="a long password"),
-        node.node,
+        node.core,
         node.policy,
         handlers=(),
         accept_peer=None,
@@ -86,11 +86,11 @@ def test_a_running_request_is_answered_before_a_crowd_is_closed(
         if closed is session:
             open_at_the_end.append(len(node.frames.clients))
 
-    node.node.pipeline.session_manager.closed_listeners.append(note_end)
+    node.core.pipeline.session_manager.closed_listeners.append(note_end)
     stop(node, ports)
     assert crowd[-1].transport.producerState == "paused"
     session.input.unblock(Reason.CALL)
-    node.node.pipeline.scheduler.enqueue(session)
+    node.core.pipeline.scheduler.enqueue(session)
     node.settle()
     assert busy.received() == ["pong\n", "ok \n", CLOSE_FRAME]
     assert open_at_the_end[0] > len(crowd) / 2
@@ -100,7 +100,7 @@ def test_a_running_request_is_answered_before_a_crowd_is_closed(
 def test_a_stopping_node_refuses_a_late_handshake(node: MemoryNode, ports: ClientPorts) -> None:
     stop(node, ports)
     assert node.ws().handshake.startswith(b"HTTP/1.1 503 ")
-    assert node.node.counters.connections == 0
+    assert node.core.counters.connections == 0
 
 
 @pytest.mark.parametrize("sent", [b"", PING], ids=["unused", "used"])

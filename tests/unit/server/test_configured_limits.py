@@ -29,13 +29,13 @@ BUDGET = memory_budget(NodeConfig(max_connections=1000, total_memory=GIB))
 def test_each_warning_has_the_advice(config: NodeConfig, advice: str) -> None:
     budget = memory_budget(replace(config, total_memory=GIB))
     node = MemoryNode(limits=node_limits(config, budget)).node
-    policy = ConnectionPolicy(node.counters, node.clock, policy_settings(config, budget, 100))
+    policy = ConnectionPolicy(node.core.counters, node.clock, policy_settings(config, budget, 100))
     with capturedLogs() as events:
         policy.report("overload_refused", "10.0.0.1")
         policy.report("routes_refused", "10.0.0.1")
-        node.pipeline.changes.notifications._drop_messages(1)
+        node.core.pipeline.changes.notifications._drop_messages(1)
         for _ in range(6):
-            node.pipeline.scheduler._note_wait(2.0)
+            node.core.pipeline.scheduler._note_wait(2.0)
             node.clock.advance(20.0)
     assert sum(advice in formatEvent(event) for event in events) == 4
 

@@ -236,7 +236,7 @@ def test_an_old_directory_is_refused_at_its_start_until_it_is_a_copy() -> None:
 def last_snapshots(fleet: Fleet, place: int) -> list[tuple[str, str]]:
     """Take the snapshots of a stop, and return the level and the text of what that logs."""
     with capturedLogs() as events:
-        taken = Deferred.fromCoroutine(fleet.nodes[place].node.snapshots.take_last())
+        taken = Deferred.fromCoroutine(fleet.nodes[place].node.core.snapshots.take_last())
         taken.addErrback(lambda failure: failure.trap(CommandError))
         fleet.run(0.5)
     return [(event["log_level"].name, formatEvent(event)) for event in events]
@@ -247,24 +247,24 @@ def test_a_node_that_uploads_nothing_does_not_look_healthy(
     make_copy: Callable[[Fleet], None],
 ) -> None:
     fleet = production(single_node)
-    uploaded_at = fleet.nodes[ORIGINAL].node.counters.snapshot_at
+    uploaded_at = fleet.nodes[ORIGINAL].node.core.counters.snapshot_at
     fleet.run(5.0)
     make_copy(fleet)
     for _ in range(2):
         fleet.write(COPY)
         ((level, text),) = last_snapshots(fleet, COPY)
         assert (level, "keep its data directory" in text) == ("error", True)
-        assert fleet.nodes[COPY].node.counters.snapshot_at <= uploaded_at
+        assert fleet.nodes[COPY].node.core.counters.snapshot_at <= uploaded_at
         assert with_stopped_ties([fleet.state(ORIGINAL), fleet.state(COPY)]) == ["node-9:3014"]
         fleet.restart(COPY)
 
 
 def test_a_moved_node_uploads_as_soon_as_it_is_declared() -> None:
     fleet = production(single_node)
-    uploaded_at = fleet.nodes[ORIGINAL].node.counters.snapshot_at
+    uploaded_at = fleet.nodes[ORIGINAL].node.core.counters.snapshot_at
     fleet.run(5.0)
     directory(fleet)
-    counters = fleet.nodes[COPY].node.counters
+    counters = fleet.nodes[COPY].node.core.counters
     assert counters.snapshot_at == pytest.approx(uploaded_at, abs=1.0)
     fleet.do(COPY, "declare-directory moved")
     fleet.run(2.0)
@@ -275,7 +275,7 @@ def test_a_moved_node_uploads_as_soon_as_it_is_declared() -> None:
 
 def test_an_outage_of_s3_stops_the_metric_but_needs_no_operator_until_the_stop() -> None:
     fleet = production(single_node)
-    counters = fleet.nodes[ORIGINAL].node.counters
+    counters = fleet.nodes[ORIGINAL].node.core.counters
     uploaded_at = counters.snapshot_at
     fleet.run(5.0)
     fleet.write(ORIGINAL)
@@ -284,7 +284,7 @@ def test_an_outage_of_s3_stops_the_metric_but_needs_no_operator_until_the_stop()
         assert "it is down" in fleet.problem(ORIGINAL)
         assert with_stopped_ties([fleet.state(ORIGINAL)]) == []
     fleet.restart(ORIGINAL)
-    assert fleet.nodes[ORIGINAL].node.counters.snapshot_at <= uploaded_at
+    assert fleet.nodes[ORIGINAL].node.core.counters.snapshot_at <= uploaded_at
 
 
 def test_a_declared_copy_keeps_its_new_id_through_failed_starts() -> None:
@@ -302,7 +302,7 @@ def test_a_declared_copy_keeps_its_new_id_through_failed_starts() -> None:
 
 def test_an_original_shows_that_its_prefix_was_taken_until_it_is_free_again() -> None:
     fleet = production(single_node)
-    counters = fleet.nodes[ORIGINAL].node.counters
+    counters = fleet.nodes[ORIGINAL].node.core.counters
     fleet.copy(ORIGINAL, COPY, is_clone=True).start()
     fleet.write(COPY)
     fleet.upload(COPY)
@@ -386,8 +386,8 @@ def test_a_link_in_the_last_record_of_the_log_is_a_tie() -> None:
     fleet = Fleet()
     fleet.deploy(ORIGINAL, peers=[ORIGINAL], s3=False)
     node = fleet.nodes[ORIGINAL].node
-    node.links.parts.sites.join(node.catalogue.by_name[b"shop"], "lineage", "site")
-    node.pipeline.batches.commit()
+    node.links.parts.sites.join(node.core.catalogue.by_name[b"shop"], "lineage", "site")
+    node.core.pipeline.batches.commit()
     fleet.copy(ORIGINAL, ORIGINAL).start()
     assert fleet.state(ORIGINAL)["unsettled"]
 

@@ -31,7 +31,7 @@ class Running:
         storage = DiskStorage(self.files, maybeDeferred)
         self.node = MemoryNode(oplog, storage)
         clock = self.node.clock
-        schedule = Schedule(self.node.node.snapshots, clock, 1e6)
+        schedule = Schedule(self.node.core.snapshots, clock, 1e6)
         self.checks = DeletedFiles(proxyForInterface(IOplog)(oplog), self.files, "dbs", clock)
         schedule.startService()
         self.checks.startService()

@@ -28,17 +28,17 @@ class Server:
     def start(self, text: str, fails: bool = False, creates_database: bool = True) -> str | None:
         """Start a release, and return the rules that its first client would see."""
         self.rules_file.write_text(text)
-        attempt = deployment.Deployment(self.node, self.files, "app", self.rules_file)
+        attempt = deployment.Deployment(self.node.core, self.files, "app", self.rules_file)
         attempt.begin(creates_database)
-        database = self.node.catalogue.by_name.get(b"app")
+        database = self.node.core.catalogue.by_name.get(b"app")
         rules = None if database is None else parser.text_of(database)
         if not fails:
             attempt.finish()
         return rules
 
     def set_rules(self, text: str) -> None:
-        database = self.node.catalogue.by_name[b"app"]
-        self.node.rules.store(database, text, parser.parse(text, is_stored=True))
+        database = self.node.core.catalogue.by_name[b"app"]
+        self.node.core.rules.store(database, text, parser.parse(text, is_stored=True))
 
 
 @pytest.fixture
@@ -92,11 +92,11 @@ def test_a_full_disk_prevents_only_a_start_with_changed_rules(
 ) -> None:
     server.files.remove(deployment.RECORD_NAME)
     monkeypatch.setattr(deployment, "replace_durably", Mock(side_effect=OSError(28, "no space")))
-    index = server.node.journal.index
+    index = server.node.core.journal.index
     with pytest.raises(StartError, match="no space"):
         server.start(SECOND)
     assert server.start(FIRST) == FIRST
-    assert server.node.journal.index == index
+    assert server.node.core.journal.index == index
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b"{}", b"\xff"])
@@ -113,7 +113,9 @@ ACCOUNTS = "[auth.accounts]\n"
 def with_anonymous_users(folder: Path) -> Server:
     server = Server(folder)
     server.start(ANONYMOUS)
-    server.node.writer.write_unchecked(server.node.catalogue.by_name[b"app"], b"notes/1", b"1")
+    server.node.core.writer.write_unchecked(
+        server.node.core.catalogue.by_name[b"app"], b"notes/1", b"1"
+    )
     return server
 
 
@@ -133,7 +135,9 @@ def test_accounts_replace_anonymous_users_only_in_two_steps(
 
 def test_an_empty_database_gets_accounts_in_one_step(tmp_path: Path) -> None:
     server = with_anonymous_users(tmp_path)
-    server.node.writer.write_unchecked(server.node.catalogue.by_name[b"app"], b"notes/1", None)
+    server.node.core.writer.write_unchecked(
+        server.node.core.catalogue.by_name[b"app"], b"notes/1", None
+    )
     assert server.start(ACCOUNTS) == ACCOUNTS
 
 
@@ -144,6 +148,6 @@ def test_a_backup_from_before_the_accounts_gets_the_rules_of_the_release(
     server = Server(tmp_path)
     if has_served:
         server.start(ACCOUNTS)
-    deployment.forget_lost_rules(MemoryNode().node.catalogue, server.files)
+    deployment.forget_lost_rules(MemoryNode().node.core.catalogue, server.files)
     server.node = with_anonymous_users(tmp_path).node
     assert server.start(ACCOUNTS) == ACCOUNTS

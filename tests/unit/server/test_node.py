@@ -12,7 +12,7 @@ from nuntwist.testing import MemoryNode
 def test_only_lifetimes_and_files_have_several_listeners_and_expiry_is_called_first() -> None:
     """Anyone who adds another listener for the same keys must decide the order of the calls."""
     node = MemoryNode().node
-    listeners = node.state.entry_listeners.of_keys
+    listeners = node.core.state.entry_listeners.of_keys
     shared: dict[bytes, list[object]] = {}
     for key, _ in listeners:
         parts = [
@@ -21,4 +21,4 @@ def test_only_lifetimes_and_files_have_several_listeners_and_expiry_is_called_fi
         if len(parts) > 1:
             shared[key] = parts
     assert list(map(type, shared.pop(FILE_PREFIX))) == [Sweeper, UnfinishedUploads]
-    assert shared == {LIFETIME_PREFIX: [node.expiry, node.presence, node.presence]}
+    assert shared == {LIFETIME_PREFIX: [node.core.expiry, node.core.presence, node.core.presence]}

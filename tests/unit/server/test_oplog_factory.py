@@ -16,7 +16,7 @@ def test_recovery_discards_a_log_that_is_older_than_a_full_sync() -> None:
     running.admin("create-db d t")
     node = running.node
     position = Position(Epoch(9, 1), 100)
-    assert Recovery(node.catalogue, node.oplog, node.storage).run_after(position) == 0
+    assert Recovery(node.core.catalogue, node.oplog, node.storage).run_after(position) == 0
     assert (node.oplog.count, node.oplog.last) == (0, position)
 
 

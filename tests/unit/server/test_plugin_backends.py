@@ -55,7 +55,7 @@ class Plugged:
     def snapshot(self) -> list[str]:
         """Begin a round, and return a list that receives its outcome."""
         outcome: list[str] = []
-        taken = self.node.node.snapshots.take_changed()
+        taken = self.node.core.snapshots.take_changed()
         taken.addCallbacks(lambda _: "ok", lambda failure: repr(failure.value))
         taken.addCallback(outcome.append)
         self.clock.advance(0.1)
@@ -92,7 +92,7 @@ def test_a_storage_counts_as_stopped_when_it_has_failed_for_five_minutes(hangs: 
     hanging: Deferred[None] = Deferred()
     fault = Mock(return_value=hanging) if hangs else Mock(side_effect=StorageUnavailable("down"))
     plugged = Plugged(finish_round=fault)
-    plugged.calls.hanging = plugged.node.node.plugin_calls.hanging
+    plugged.calls.hanging = plugged.node.core.plugin_calls.hanging
 
     def is_stopped_after(seconds: float) -> bool:
         plugged.snapshot()
@@ -111,13 +111,13 @@ def test_a_snapshot_needs_the_epoch_that_the_log_has_at_its_index(is_foreign: bo
     plugged = Plugged()
     plugged.snapshot()
     later_epoch = Epoch(2, 7)
-    plugged.node.node.become_primary(later_epoch)
+    plugged.node.core.become_primary(later_epoch)
     plugged.admin.ask("set k 2")
     # Release 2.3.0 has recorded an epoch of this log that began just after the snapshot.
     epoch = Epoch(1, 8) if is_foreign else later_epoch
     headers = {number: replace(header, epoch=epoch) for number, header in plugged.disk.held.items()}
     storage = Mock(wraps=plugged.disk, held=headers)
-    recovery = Recovery(MemoryNode().node.catalogue, plugged.oplog, storage)
+    recovery = Recovery(MemoryNode().node.core.catalogue, plugged.oplog, storage)
     if is_foreign:
         with pytest.raises(StartError, match="Another node has written the snapshot"):
             recovery.run()
@@ -130,7 +130,7 @@ def test_a_snapshot_needs_the_epoch_that_the_log_has_at_its_index(is_foreign: bo
 def test_no_snapshot_is_written_beside_those_from_before_a_full_sync() -> None:
     plugged = Plugged(drop=Mock(side_effect=OSError))
     plugged.snapshot()
-    snapshots = plugged.node.node.snapshots
+    snapshots = plugged.node.core.snapshots
     snapshots.run_exclusively(snapshots.discard_all)
     plugged.admin.ask("set k 2")
     before = dict(plugged.disk.held)
@@ -146,9 +146,9 @@ def test_a_replaced_database_keeps_its_snapshot_until_its_successor_has_one() ->
     plugged.node.admin("drop-db d", "create-db d t")
     plugged.clock.advance(1.0)
     assert sorted(plugged.disk.held) == [0, 1]
-    assert plugged.node.node.snapshots.is_due()
+    assert plugged.node.core.snapshots.is_due()
     plugged.snapshot()
-    assert sorted(plugged.disk.held) == [0, plugged.node.node.catalogue.by_name[b"d"].number]
+    assert sorted(plugged.disk.held) == [0, plugged.node.core.catalogue.by_name[b"d"].number]
 
 
 def test_a_suspended_storage_is_not_changed_and_catches_up_afterwards() -> None:
@@ -157,7 +157,7 @@ def test_a_suspended_storage_is_not_changed_and_catches_up_afterwards() -> None:
     changes = Mock()
     plugged.faults.update(dict.fromkeys(("tidy", "begin", "finish_round", "drop"), changes))
     plugged.storage.suspend("it may be a copy")
-    snapshots = plugged.node.node.snapshots
+    snapshots = plugged.node.core.snapshots
     plugged.node.admin("drop-db d", "create-db e t")
     plugged.storage.tidy()
     snapshots.run_exclusively(snapshots.discard_all)

@@ -34,13 +34,13 @@ def start_worker(nodes: QuietSet, unanswered: int = 0) -> list[str]:
     def ask_main(index: int) -> Deferred[HistorySummary]:
         if next(calls) < unanswered:
             return fail(CommandError(b"the main process does not respond"))
-        return deferLater(main.process, 0.001, summarize, main.node, index)
+        return deferLater(main.process, 0.001, summarize, main.core, index)
 
     def end() -> None:
         events.append("ended")
 
     history = SameHistory(
-        worker.node, ask_main, lambda: events.append("admitted"), end, worker.process
+        worker.core, ask_main, lambda: events.append("admitted"), end, worker.process
     )
     Deferred.fromCoroutine(history.run())
     return events
@@ -96,7 +96,7 @@ def test_a_new_worker_accepts_no_clients_after_the_engine_has_lost_entries(
     write(nodes, OTHER, writes, "other")
     events = start_worker(nodes)
     nodes.run(20.0)
-    assert nodes.nodes[WORKER].node.replica_set.not_serving() is None
+    assert nodes.nodes[WORKER].node.core.replica_set.not_serving() is None
     assert events == []
 
 
@@ -135,14 +135,14 @@ def in_bully_set() -> QuietSet:
         node._config = replace(node._config, replicate_addresses=(node.address,))
     worker._config, worker.is_reader = replace(worker._config, role="reader"), True
     nodes.start(MAIN)
-    nodes.until(lambda: main.node.replica_set.not_serving() is None)
+    nodes.until(lambda: main.node.core.replica_set.not_serving() is None)
     nodes.ask(MAIN, "create-db d t")
     return nodes
 
 
 def start_other_set(nodes: QuietSet) -> None:
     nodes.start(OTHER)
-    nodes.until(lambda: nodes.nodes[OTHER].node.replica_set.not_serving() is None)
+    nodes.until(lambda: nodes.nodes[OTHER].node.core.replica_set.not_serving() is None)
     nodes.ask(OTHER, "create-db d t")
     write(nodes, OTHER, 5, "other")
 
@@ -153,7 +153,7 @@ def test_a_new_worker_that_has_joined_another_replica_set_accepts_no_clients() -
     nodes.network.cut |= {(MAIN, WORKER), (WORKER, MAIN)}
     events = start_worker(nodes)
     nodes.run(10.0)
-    assert nodes.nodes[WORKER].node.replica_set.not_serving() is None
+    assert nodes.nodes[WORKER].node.core.replica_set.not_serving() is None
     assert events == []
 
 

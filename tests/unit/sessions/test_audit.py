@@ -39,7 +39,7 @@ def noted() -> Iterator[list[tuple[str, ...]]]:
 
 def audited() -> MemoryNode:
     node = MemoryNode()
-    node.node.pipeline.dispatcher.audit = Audit(node.node.catalogue, node.node.registry.operations)
+    node.core.pipeline.dispatcher.audit = Audit(node.core.catalogue, node.core.registry.operations)
     return node
 
 
@@ -153,8 +153,8 @@ def test_a_forwarded_command_is_audited_on_the_secondary_and_the_primary(
 ) -> None:
     three = formed()
     for node in three.nodes.values():
-        node.node.pipeline.dispatcher.audit = Audit(
-            node.node.catalogue, node.node.registry.operations
+        node.core.pipeline.dispatcher.audit = Audit(
+            node.core.catalogue, node.core.registry.operations
         )
     admin = three.nodes[2].admin("use-db d t")
     noted.clear()
@@ -190,8 +190,8 @@ def test_each_pattern_removal_is_audited_with_its_user(noted: list[tuple[str, ..
 def test_a_forwarded_pattern_removal_is_audited_on_both_nodes(noted: list[tuple[str, ...]]) -> None:
     three = formed()
     for node in three.nodes.values():
-        node.node.pipeline.dispatcher.audit = Audit(
-            node.node.catalogue, node.node.registry.operations
+        node.core.pipeline.dispatcher.audit = Audit(
+            node.core.catalogue, node.core.registry.operations
         )
     admin = three.nodes[2].admin("use-db d t")
     responses(three, admin, "create-user ana hush")

@@ -42,7 +42,7 @@ def test_many_small_connections_of_one_address_do_not_block_other_watchers() -> 
     attackers = [visitor_at(site.node, "10.0.1.1", f"eve{n % 6}") for n in range(80)]
     for n, page in enumerate(attackers):
         page.call("watch", query={"pattern": "cards/*", "count": True, "from": f"{n:x<2000}"})
-    assert site.node.node.counters.watches_refused
+    assert site.node.core.counters.watches_refused
     for page in (site.admin, site.back_end, visitor_at(site.node, "10.0.2.1", "ann")):
         assert "window" in call(page, "watch", query={"pattern": "cards/*", "from": "x" * 3_000})
     assert any(page.closed for page in attackers)
@@ -56,7 +56,7 @@ def test_the_growth_of_an_open_window_counts_towards_the_limit() -> None:
         assert "window" in call(page, "watch", query={"pattern": "cards/*", "from": f"a{n}"})
     site.set({f"cards/{n}": n for n in range(100)})
     assert page.closed
-    assert site.node.node.pipeline.subscriptions.total == 0
+    assert site.node.core.pipeline.subscriptions.total == 0
 
 
 def test_long_requests_that_wait_for_their_turn_count_as_input() -> None:
@@ -70,7 +70,7 @@ def test_long_requests_that_wait_for_their_turn_count_as_input() -> None:
     assert sum(page.closed for page in pages) == 2
     for page in pages:
         page.protocol.session.input.unblock(Reason.CALL)
-        site.node.node.pipeline.scheduler.enqueue(page.protocol.session)
+        site.node.core.pipeline.scheduler.enqueue(page.protocol.session)
     site.node.settle()
     assert memory.total == 0
 
@@ -110,7 +110,7 @@ def test_unread_responses_in_a_transport_buffer_count_towards_the_limit(is_http:
         vars(client.transport)["dataBuffer"] = bytes(100_000)
         client.protocol.pauseProducing()
     node.settle()
-    assert sum(client.closed for client in clients) == node.node.counters.unread_closed == 2
+    assert sum(client.closed for client in clients) == node.core.counters.unread_closed == 2
     for client in clients:
         if not client.closed:
             client.protocol.resumeProducing()

@@ -80,7 +80,7 @@ class Board:
     def __init__(self, rate: float, round_trip: float = 0.0, watch: str = "pattern") -> None:
         self.site: Site = site_with_functions(rules=RULES, code=FUNCTIONS)
         self.clock = self.site.node.clock
-        self.counters = self.site.node.node.counters
+        self.counters = self.site.node.core.counters
         self.page = LinePage(self.site.visitor("ann"), rate, round_trip)
         self._shown_key = "result" if watch == "function" else "board/0"
         self.change(size=0)
@@ -472,7 +472,7 @@ def test_a_closed_connection_leaves_no_catch_up_behind() -> None:
     board.congest()
     board.page.connection.close()
     board.clock.advance(0.1)
-    assert board.site.node.node.pipeline.changes.catch_up.sessions == {}
+    assert board.site.node.core.pipeline.changes.catch_up.sessions == {}
 
 
 # -- pings and pongs -----------------------------------------------------------------------------

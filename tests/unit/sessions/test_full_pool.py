@@ -36,7 +36,7 @@ def feed_site(limits: Limits) -> Site:
         ]
 
     site = Site(RULES, MemoryNode(plugins=[app], limits=limits))
-    site.node.node.plugin_calls.time_limit.cpu_time = lambda: 0.0
+    site.node.core.plugin_calls.time_limit.cpu_time = lambda: 0.0
     site.set({f"posts/{number}": {"by": number, "text": "x" * 100} for number in range(50)})
     site.set({f"users/{number}": f"Author {number}" for number in range(50)})
     return site
@@ -55,7 +55,7 @@ def watch_feed(page: PageConnection) -> Any:
 def test_the_estimate_of_a_feed_is_close_to_its_memory() -> None:
     site = feed_site(Limits())
     first, *others = office(site, 31)
-    subscriptions = site.node.node.pipeline.subscriptions
+    subscriptions = site.node.core.pipeline.subscriptions
     watch_feed(first)
     alone = subscriptions.total
     tracemalloc.start()
@@ -79,14 +79,14 @@ def test_a_full_office_is_refused_and_only_a_newcomer_from_elsewhere_gets_room()
     site = feed_site(Limits(watch_total=1 << 20))
     pages = office(site, 20)
     refused = [page for page in pages if "window" not in watch_feed(page)]
-    assert 0 < len(refused) == site.node.node.counters.watches_refused
+    assert 0 < len(refused) == site.node.core.counters.watches_refused
     assert not any(page.protocol.session.watches.count for page in refused)
     assert not any(page.closed for page in pages)
     at_home = visitor_at(site.node, "10.0.1.1", "ann")
     assert "window" in watch_feed(at_home)
     returning = visitor_at(site.node, OFFICE, "user0")
     assert "memory for watches is full" in watch_feed(returning)["message"]
-    assert site.node.node.counters.watches_closed == 1
+    assert site.node.core.counters.watches_closed == 1
     assert not at_home.closed
 
 
@@ -106,12 +106,12 @@ def test_the_python_client_reports_a_watch_for_which_no_room_is_left() -> None:
     db = MemoryDatabase(node)
     watch = db.watch("a")
     watch.next()
-    node.node.pipeline.subscriptions.minimum = 0
+    node.core.pipeline.subscriptions.minimum = 0
     node.admin()
     with pytest.raises(TooLarge, match="memory for watches"):
         watch.next()
     db.set("a", 1)
-    assert node.node.counters.watches_closed == 1
+    assert node.core.counters.watches_closed == 1
 
 
 def test_a_stalled_reader_is_closed_before_a_slow_one_with_more_output() -> None:

@@ -43,7 +43,7 @@ class One:
     def __init__(self) -> None:
         self.node = MemoryNode()
         self.node.admin("create-db d t", "use-db d t", "set k v").close()
-        self.pipeline = self.node.node.pipeline
+        self.pipeline = self.node.core.pipeline
         self.connections: SessionManager = self.pipeline.session_manager
         self.connection = Connection()
         self.session = Session(self.connection, LINES, SessionIdentity("somewhere"))
@@ -54,7 +54,7 @@ class One:
 
     @property
     def connected(self) -> int:
-        return self.node.node.counters.connections
+        return self.node.core.counters.connections
 
 
 @pytest.fixture
@@ -135,7 +135,7 @@ def test_a_revoked_client_that_stops_reading_during_the_close_is_aborted(one: On
 def test_disconnect_releases_everything_and_is_idempotent(one: One) -> None:
     one.send(b"use-db d t", b"watch k")
     one.node.settle()
-    database = one.node.node.catalogue.by_name[b"d"]
+    database = one.node.core.catalogue.by_name[b"d"]
     assert (one.connected, len(database.sessions)) == (1, 1)
     for _ in range(2):
         one.connections.disconnect(one.session)

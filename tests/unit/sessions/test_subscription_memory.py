@@ -64,7 +64,7 @@ def test_the_connection_that_watches_most_is_closed_at_the_limit(log_lines: list
     watch(using(node), "new", LIMIT // 5)
     (line,) = log_lines
     assert line.startswith(f"closed {maximum.protocol.session.identity.peer}: its ")
-    assert node.node.counters.watches_closed == 1
+    assert node.core.counters.watches_closed == 1
     assert maximum.closed
     assert not much.closed
     using(node).ask("set a 1")
@@ -77,10 +77,10 @@ def test_a_connection_that_fills_the_memory_is_refused_further_watches() -> None
     client = using(node)
     with capturedLogs() as events:
         responses = watch(client, "k", 3 * LIMIT)
-    assert responses.count("memory for watches is full") == node.node.counters.watches_refused > 0
+    assert responses.count("memory for watches is full") == node.core.counters.watches_refused > 0
     assert sum("watches refused" in formatEvent(event) for event in events) == 1
     assert not client.closed
-    assert node.node.pipeline.subscriptions.total == responses.count(OK) * LONG_WATCH < LIMIT
+    assert node.core.pipeline.subscriptions.total == responses.count(OK) * LONG_WATCH < LIMIT
 
 
 def test_many_small_connections_make_room_for_a_new_one() -> None:
@@ -88,7 +88,7 @@ def test_many_small_connections_make_room_for_a_new_one() -> None:
     clients = [using(node) for _ in range(64)]
     for number, client in enumerate(clients):
         watch(client, f"{number}-", LIMIT // 50)
-    assert 0 < node.node.counters.watches_closed == sum(one.closed for one in clients) < 32
+    assert 0 < node.core.counters.watches_closed == sum(one.closed for one in clients) < 32
     assert using(node).ask("watch a") == OK
 
 
@@ -130,7 +130,7 @@ def test_the_total_matches_the_watches_and_never_exceeds_the_limit(
         )
         expected = sum(EACH + len(key) for _, key in watchers.elements())
         expected += SOLE_WATCHER * list(watchers.values()).count(1)
-        assert node.node.pipeline.subscriptions.total == expected <= limit
+        assert node.core.pipeline.subscriptions.total == expected <= limit
 
 
 def test_ended_watches_leave_no_large_tables_behind() -> None:

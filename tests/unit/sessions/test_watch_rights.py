@@ -65,7 +65,7 @@ def test_a_lost_right_ends_only_its_subscription_with_the_refusal(watched: str) 
     site.back_end.call("publish", key="notes/b/1", value=1)
     site.set({"notes/b/1": 1})
     assert heard(ann) == ["ended", "message", "changes"]
-    assert site.node.node.counters.watches_taken == 1
+    assert site.node.core.counters.watches_taken == 1
 
 
 @pytest.mark.parametrize("watched", KINDS)
@@ -183,7 +183,7 @@ def test_an_event_stream_gets_no_position_after_one_of_its_patterns_has_ended() 
     with site.one_iteration():
         site.remove(IN_A)
         site.back_end.call("set", key="notes/b/1", value=1)
-        site.node.node.pipeline.batches.commit()
+        site.node.core.pipeline.batches.commit()
         assert site.subscriptions.count == 0
     after_end = stream.taken().partition(b"event: ended\n")[2]
     assert b'"kind":"forbidden"' in after_end
@@ -271,14 +271,14 @@ ENDS: dict[str, Callable[[Rooms, PageConnection], object]] = {
     "other user": lambda site, ann: ann.send(json.dumps(BOB)),
     "new rules": lambda site, ann: site.admin.call("set_rules", text=RULES + "#"),
     "dropped database": lambda site, ann: site.node.admin("drop-db d"),
-    "cut off": lambda site, ann: site.node.node.pipeline.state.end_json_watches(),
+    "cut off": lambda site, ann: site.node.core.pipeline.state.end_json_watches(),
 }
 
 
 @pytest.mark.parametrize("cause", ENDS)
 def test_an_awaited_right_ends_with_the_session_the_login_and_the_database(cause: str) -> None:
     site = Rooms()
-    expires = site.node.node.revoker.clock.wall() + 3
+    expires = site.node.core.revoker.clock.wall() + 3
     ann = site.node.page("d", signed(sub="ann", permissions=None, exp=expires))
     ann.call("watch", **ROOM_A)
     assert site.subscriptions.total > 0
@@ -343,7 +343,7 @@ def test_a_right_that_is_rolled_back_is_never_announced(served_by: int) -> None:
 @pytest.mark.parametrize("is_held", [False, True])
 def test_a_full_sync_disconnects_a_visitor_who_would_miss_the_notice(is_held: bool) -> None:
     nodes, admin, ann = replica_set(served_by=1)
-    pipeline = nodes.nodes[1].node.pipeline
+    pipeline = nodes.nodes[1].node.core.pipeline
     if is_held:
         admin.call("set", key=IN_A, value=1)
         pipeline.batches.replace_state(lambda: lambda: 0)

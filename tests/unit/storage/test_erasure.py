@@ -122,7 +122,7 @@ def test_a_failure_is_reported_and_cleaning_can_be_repeated(
 def test_a_start_still_notices_a_missing_snapshot(files: SimulatedFiles) -> None:
     node = start(files)
     node.admin(*ERASE)
-    del files.contents[manifest_name(node.node.catalogue.by_name[b"d"].number)]
+    del files.contents[manifest_name(node.core.catalogue.by_name[b"d"].number)]
     with pytest.raises(StartError, match="is missing"):
         start(killed(files))
 
@@ -161,13 +161,13 @@ def test_each_node_of_a_replica_set_is_cleaned_and_restarts_without_a_full_sync(
         node.crash()
     nodes.start(*nodes.nodes)
     nodes.until(
-        lambda: all(node.node.replica_set.why_unavailable() is None for node in nodes.running())
+        lambda: all(node.core.replica_set.why_unavailable() is None for node in nodes.running())
     )
     nodes.admin(SECONDARY, "use-db d t", "increment other")
     nodes.until(nodes.is_equal)
     for node in nodes.running():
-        assert node.node.catalogue.by_name[b"d"].value(b"other") == b"2"
-        assert node.node.counters.full_syncs == 0
+        assert node.core.catalogue.by_name[b"d"].value(b"other") == b"2"
+        assert node.core.counters.full_syncs == 0
 
 
 def test_a_value_in_the_file_of_a_full_sync_is_erased() -> None:

@@ -49,11 +49,11 @@ class Machine:
         self.failed: list[str] = []
         log = FileOplog(self.files, 1, self.threads, LIMIT, self.durability, self.failed.append)
         self.node = MemoryNode(log, DiskStorage(self.files, maybeDeferred))
-        self.journal = self.node.node.pipeline.journal
+        self.journal = self.node.core.pipeline.journal
         assert self.journal.index >= self.promised
         assert state(self.node) == self.states[self.journal.index]
         self.client = self.node.admin()
-        if b"d" in self.node.node.catalogue.by_name:
+        if b"d" in self.node.core.catalogue.by_name:
             assert self.client.ask("use-db d t") == "ok \n"
 
     def send(self, command: str) -> None:
@@ -71,7 +71,7 @@ class Machine:
         if name == "send":
             self.send(argument)
         elif name == "snapshot":
-            self.node.node.snapshots.take_changed().addErrback(lambda _: None)
+            self.node.core.snapshots.take_changed().addErrback(lambda _: None)
         elif name == "fail":
             self.files.fail_next(argument)
         elif name == "room":
@@ -120,8 +120,8 @@ def test_kills_before_each_snapshot_do_not_fill_the_log() -> None:
         written = log.appended
         while log.appended - written < LIMIT // 8:
             assert client.ask("set k " + "v" * 50) == "ok \n"
-        if node.node.snapshots.is_due():
-            node.node.snapshots.take_changed()
+        if node.core.snapshots.is_due():
+            node.core.snapshots.take_changed()
             node.settle()
 
 

@@ -92,7 +92,7 @@ def test_a_recreated_database_does_not_load_the_snapshot_of_its_predecessor() ->
         files = killed(files)
         put_back(files, left)
         again = start(files)
-        assert again.node.catalogue.by_name[b"d"].strategy == b"newer"
+        assert again.node.core.catalogue.by_name[b"d"].strategy == b"newer"
         client = using(again)
         assert client.ask("get k") == "value <Empty>\nok \n"
         assert client.ask("get new") == "value v\nok \n"
@@ -326,8 +326,8 @@ def test_strategies_users_permissions_and_conflicts_survive_a_restart() -> None:
         if snapshotted:
             snapshot(node)
         again = start(killed(files))
-        database = again.node.catalogue.by_name[b"c"]
-        before = node.node.catalogue.by_name[b"c"]
+        database = again.node.core.catalogue.by_name[b"c"]
+        before = node.core.catalogue.by_name[b"c"]
         assert database.strategy == b"arbiter"
         assert database.conflicts == before.conflicts != {}
         ana = again.tcp()
@@ -354,7 +354,7 @@ def test_open_conflicts_keep_their_order_and_their_base_version_after_a_restart(
         arbiter.send(f"set-safe {key} {version} first")
     for number in range(9):
         arbiter.send(f"set-safe {'one' if number % 3 else 'two'} 1 value-{number}")
-    before = node.node.catalogue.by_name[b"c"]
+    before = node.core.catalogue.by_name[b"c"]
     asked = [
         (key, number.decode().rpartition("_")[2])
         for key, pending in before.conflicts.items()
@@ -364,7 +364,7 @@ def test_open_conflicts_keep_their_order_and_their_base_version_after_a_restart(
         if snapshotted:
             snapshot(node)
         again = start(killed(files))
-        after = again.node.catalogue.by_name[b"c"]
+        after = again.node.core.catalogue.by_name[b"c"]
         assert list(after.conflicts.items()) == list(before.conflicts.items())
         client = using(again, "c")
         client.send("arbiter")
@@ -383,7 +383,7 @@ def test_the_base_version_survives_a_restart_after_the_first_conflict_is_resolve
     node.admin("create-db c t arbiter")
     arbiter = using(node, "c")
     arbiter.send("arbiter\nset-safe k 8 first\nset-safe k 1 second\nset-safe k 1 third")
-    database = node.node.catalogue.by_name[b"c"]
+    database = node.core.catalogue.by_name[b"c"]
     first, second = (key.decode().rpartition("_")[2] for key in database.conflicts[b"k"])
     assert arbiter.ask(f"resolve {first} c k 0 one").endswith("ok \n")
     if snapshotted:
@@ -399,7 +399,7 @@ def test_the_version_before_a_removal_does_not_affect_a_later_conflict() -> None
     client = using(node, "c")
     client.send("arbiter\nset-safe k 8 first\nset-safe k 1 second")
     for expected in (10, 3):
-        database = node.node.catalogue.by_name[b"c"]
+        database = node.core.catalogue.by_name[b"c"]
         (conflict,) = database.conflicts[b"k"]
         number = conflict.decode().rpartition("_")[2]
         assert client.ask(f"resolve {number} c k 2 settled").endswith("ok \n")
@@ -444,7 +444,7 @@ class Scenario:
                 self.safe = len(self.states)
 
     def snapshot(self, node: MemoryNode) -> None:
-        node.node.snapshots.take_changed().addErrback(lambda _: None)
+        node.core.snapshots.take_changed().addErrback(lambda _: None)
 
     def note(self, node: MemoryNode) -> None:
         stop_at = self.files.stop_at
@@ -507,7 +507,7 @@ def test_a_crash_at_any_disk_operation_recovers_a_recent_consistent_state(
         snapshot(node)
         assert state(start(killed(files), log_limit)) == found, stop_at
         left = {name for name in files.names() if name.startswith("database-")}
-        by_id = node.node.catalogue.by_id
+        by_id = node.core.catalogue.by_id
         assert left == {name for number in by_id for name in snapshot_of(files, number)}, stop_at
 
 

@@ -103,7 +103,7 @@ def test_the_lagging_pages_share_the_cost_of_their_backlog() -> None:
     for turn in (1, 2):
         write(site, rows(turn))
         site.node.settle()
-    backlogs = site.node.node.pipeline.subscriptions.backlogs
+    backlogs = site.node.core.pipeline.subscriptions.backlogs
     shares = [backlogs.share_of(line.page.protocol.session) for line in crowd]
     keys = 400 * (QUEUED_KEY_MEMORY + len("rows/000"))
     assert shares == pytest.approx([keys / 3] * 3, rel=0.05)
@@ -114,7 +114,7 @@ def test_the_lagging_pages_share_the_cost_of_their_backlog() -> None:
 def test_a_lagging_page_costs_a_cursor(watch: dict[str, Any]) -> None:
     def memory_of_burst(crowd_size: int) -> int:
         site = site_with(output_total=100_000 * crowd_size)
-        subscriptions = site.node.node.pipeline.subscriptions
+        subscriptions = site.node.core.pipeline.subscriptions
         crowd = slow_crowd(site, watch, crowd_size)
         before = subscriptions.total
         # The pages fall behind by different amounts.
@@ -124,7 +124,7 @@ def test_a_lagging_page_costs_a_cursor(watch: dict[str, Any]) -> None:
                 line.read()
             site.node.settle()
         growth = subscriptions.total - before
-        assert len(site.node.node.pipeline.changes.catch_up.sessions) == crowd_size
+        assert len(site.node.core.pipeline.changes.catch_up.sessions) == crowd_size
         for line in crowd:
             line.read_all()
             assert seen(line.page) == rows(3)
@@ -220,7 +220,7 @@ def test_a_page_catches_up_although_stalled_pages_hold_the_memory() -> None:
     for turn in (1, 2):
         write(site, rows(turn))
     line.read_all()
-    assert line.page.protocol.session in site.node.node.pipeline.changes.catch_up.sessions
+    assert line.page.protocol.session in site.node.core.pipeline.changes.catch_up.sessions
     site.node.clock.advance(2 * large_steps.WAIT_SECONDS)
     line.read_all()
     assert seen(line.page) == rows(2)
@@ -266,7 +266,7 @@ def test_an_unwatch_in_a_burst_drops_only_the_keys_of_that_watch(
     monkeypatch.setattr(catch_up, "STEP_BYTES", 1)
     site = site_with(output_total=1_000)
     site.set({"members/a/signed:ann": True})
-    subscriptions = site.node.node.pipeline.subscriptions
+    subscriptions = site.node.core.pipeline.subscriptions
     page = site.visitor("ann")
     page.call("watch", **PATTERN)
     before = subscriptions.total
@@ -279,7 +279,7 @@ def test_an_unwatch_in_a_burst_drops_only_the_keys_of_that_watch(
     if has_begun:
         site.node.settle()
     session = page.protocol.session
-    unwatch = site.node.node.pipeline.dispatcher.operations["unwatch"]
+    unwatch = site.node.core.pipeline.dispatcher.operations["unwatch"]
     unwatch.run(session, *(name.encode() for name in watch.get("patterns", [window])))
     earlier = page.changes()
     site.node.settle()
@@ -299,7 +299,7 @@ def test_a_key_with_the_name_of_a_pattern_does_not_outlast_that_watch() -> None:
     page.call("watch", patterns=["odd/*"])
     page.protocol.pauseProducing()
     site.node.post("use-db d t; set odd/* 1; set odd/other 2")
-    site.node.node.pipeline.dispatcher.operations["unwatch"].run(page.protocol.session, b"odd/*")
+    site.node.core.pipeline.dispatcher.operations["unwatch"].run(page.protocol.session, b"odd/*")
     page.protocol.resumeProducing()
     site.node.settle()
     assert page.changes() == []
@@ -309,7 +309,7 @@ def test_a_reader_of_single_rows_does_not_fragment_the_chunks_of_a_crowd() -> No
     site = Site(RULES)
     values = {f"rows/{number:03}": f"{number:1100}" for number in range(200)}
     write(site, values)
-    counters = site.node.node.counters
+    counters = site.node.core.counters
 
     def read_each_row(name: str) -> None:
         reader = site.visitor(name)

@@ -28,7 +28,7 @@ def filled(**limits: Any) -> tuple[MemoryNode, StoredDatabase]:
     node = MemoryNode(limits=Limits(**limits))
     sets = "\n".join(f'set q/{n} {{"votes":{n}}}' for n in range(LARGE))
     node.admin("create-db board tok", "use-db board tok", sets)
-    return node, node.node.catalogue.by_name[b"board"]
+    return node, node.core.catalogue.by_name[b"board"]
 
 
 def top(page: PageConnection, member: str = "votes", pattern: str = "q/*") -> Any:
@@ -184,7 +184,7 @@ def test_index_builds_are_rate_limited_per_address(monkeypatch: pytest.MonkeyPat
     node, database = filled()
     page = node.page("board")
     assert [top(page, f"m{number}") for number in range(4)] == ["q/999"] * 3 + ["rate_limited"]
-    assert (indexes(database), node.node.counters.orders_refused) == (3, 1)
+    assert (indexes(database), node.core.counters.orders_refused) == (3, 1)
     assert top(node.page("board"), "other", "q/99*") == "rate_limited", "it has the same address"
     assert top(page, "m0") == top(elsewhere(node), "other") == "q/999"
     node.clock.advance(index_cache.IDLE_SECONDS)
@@ -248,7 +248,7 @@ def test_a_small_index_is_built_while_a_large_one_waits() -> None:
         for page, pattern in zip(pages, ("q/*", "q/99*"), strict=True):
             params = {"pattern": pattern, "order_by": "votes"}
             page.send(json.dumps({"id": 7, "method": "get", "params": params}))
-    built = [one.index.is_complete for one in node.node.indexes._cached.values()]
+    built = [one.index.is_complete for one in node.core.indexes._cached.values()]
     assert built == [False, True]
 
 
@@ -302,7 +302,7 @@ def test_a_database_may_be_dropped_while_its_index_is_built() -> None:
     node.settle()
     (response,) = page.messages()
     assert "error" in response
-    assert node.node.pipeline.subscriptions.total == 0
+    assert node.core.pipeline.subscriptions.total == 0
 
 
 def test_indexes_that_outgrow_their_memory_are_dropped_and_no_refusal_is_counted() -> None:
@@ -311,4 +311,4 @@ def test_indexes_that_outgrow_their_memory_are_dropped_and_no_refusal_is_counted
     assert (watch(page, "new/*"), top(page, "votes", "q/99*")) == ("window", "q/999")
     node.admin("use-db board tok", *(f"set new/{number} 1" for number in range(100)))
     node.clock.advance(index_cache.SWEEP_SECONDS)
-    assert (indexes(database), node.node.counters.orders_refused) == (1, 0)
+    assert (indexes(database), node.core.counters.orders_refused) == (1, 0)

@@ -33,7 +33,7 @@ def chat(**limits: Any) -> Site:
 
 
 def sizes(site: Site) -> list[int]:
-    return [len(one.index._items) for one in site.node.node.indexes._cached.values()]
+    return [len(one.index._items) for one in site.node.core.indexes._cached.values()]
 
 
 def visitor(site: Site, address: int) -> PageConnection:
@@ -137,7 +137,7 @@ def test_eviction_prefers_an_index_of_the_hoarder_to_one_that_others_use() -> No
 
 def fill(site: Site, room: str, count: int) -> None:
     site.set({f"rooms/{room}/{n}": {"at": "x" * 1_000} for n in range(count)})
-    site.node.node.indexes._sweep()
+    site.node.core.indexes._sweep()
 
 
 @pytest.mark.parametrize("is_visitor", [True, False])

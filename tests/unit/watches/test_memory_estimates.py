@@ -53,7 +53,7 @@ def test_a_watch_takes_little_more_memory_than_is_counted(name: str) -> None:
         page.notifications.clear()
 
     def counted() -> int:
-        return node.pipeline.subscriptions.total - node.indexes.room
+        return node.core.pipeline.subscriptions.total - node.core.indexes.room
 
     watch(0)
     before = counted()
@@ -81,7 +81,7 @@ def test_a_live_query_is_not_counted_again_after_each_burst_of_writes() -> None:
             {"key": f"rooms/a/b/{number}", "value": value} for number in range(2 * SPARE_ITEMS)
         ]
         assert "version" in site.back_end.call("transaction", operations=writes)
-        totals.append(site.node.node.pipeline.subscriptions.total)
+        totals.append(site.node.core.pipeline.subscriptions.total)
     assert totals[0] == totals[1]
 
 
@@ -90,14 +90,14 @@ def test_empty_indexes_are_evicted_at_the_limit_of_memory() -> None:
     page = site.visitor("ann")
     for room in range(30):
         assert "entries" in page.call("get", pattern=f"rooms/{room}/*")
-    assert 5 < len(site.node.node.indexes._cached) < 10
+    assert 5 < len(site.node.core.indexes._cached) < 10
 
 
 def test_evicting_an_index_that_has_grown_frees_only_what_was_counted() -> None:
     site = Site(RULES, MemoryNode(limits=Limits(indexes=4)))
     page = site.visitor("ann")
     page.call("get", pattern="rooms/a/*")
-    room = site.node.node.indexes.room
+    room = site.node.core.indexes.room
     site.set({f"rooms/a/{number}": {} for number in range(50)})
     page.call("get", pattern="rooms/b/*")
-    assert site.node.node.indexes.room == room
+    assert site.node.core.indexes.room == room

@@ -232,7 +232,7 @@ class Trial:
         self.rng = random.Random(seed)
         self.site = Rooms()
         self.states: list[State] = [{}]
-        self.state_at: dict[int, State] = {self.site.node.node.journal.index: {}}
+        self.state_at: dict[int, State] = {self.site.node.core.journal.index: {}}
         self.step_began = 0
         self.seen = Counter[str]()
         self.pages = [Page(self, name) for name in USERS]
@@ -278,7 +278,7 @@ class Trial:
     def _record(self, changes: State) -> None:
         state = {key: value for key, value in (self.states[-1] | changes).items() if value}
         self.states.append(state)
-        self.state_at[self.site.node.node.journal.index] = state
+        self.state_at[self.site.node.core.journal.index] = state
 
     def _notes(self, room: str) -> State:
         numbers = self.rng.sample(range(NOTES), self.rng.choice((1, 2, NOTES)))

@@ -99,7 +99,7 @@ def test_an_unreadable_log_gives_the_whole_state_and_is_reported(
             assert page.call("watch", patterns=["k"], since=since)["reset"]
             assert seen(page) == {"k": 1}
     assert [event["error"] for event in logged if "error" in event] == [error]
-    assert node.node.counters.resumes_failed == 2
+    assert node.core.counters.resumes_failed == 2
 
 
 def test_a_client_resumes_from_its_position_after_the_earlier_log_was_cleaned() -> None:

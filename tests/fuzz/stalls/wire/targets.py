@@ -32,7 +32,7 @@ list = "anyone"
 write = "anyone"
 """
 _DATABASE: Final = b"/v1/db/app/"
-_REGISTRY: Final = MemoryNode().node.registry
+_REGISTRY: Final = MemoryNode().node.core.registry
 _POSTED: Final = sorted(name for name, method in _REGISTRY.methods.items() if method.over_http)
 _PARAMETERS: Final = (b"&@", b"&@=", b"&@=1", b"&a", b"&", b"&user=", b"&%61", b";")
 _HEADERS: Final = (b"@:\r\n", b"@: 1\r\n", b"x-@: %b\r\n" % (b"v" * 24), b"a:\r\n", b" a\r\n")

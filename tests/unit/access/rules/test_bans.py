@@ -106,7 +106,7 @@ class Employee:
         stored_files.attach(site.node, "photos/1")
         page = site.visitor("eve", "staff", "admin", session="s" * 32)
         file_id = stored_files.upload(site.node, page, "photos/2", b"data")
-        database = site.node.node.catalogue.by_name[b"d"]
+        database = site.node.core.catalogue.by_name[b"d"]
         return cls(site, page, receipt_of(database, file_id, Checksum().extended(b"data").text))
 
     def request(self, line: str, body: object = None) -> Client:
@@ -218,7 +218,7 @@ def test_a_route_does_not_run_while_a_ban_cannot_be_decided(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     employee = Employee.under(BY_PATTERN)
-    key_index = employee.site.node.node.catalogue.by_name[b"d"].key_index
+    key_index = employee.site.node.core.catalogue.by_name[b"d"].key_index
     monkeypatch.setattr(type(key_index), "is_complete", property(lambda _: False), raising=False)
     assert employee.request("GET /me").status == 503
 
@@ -247,7 +247,7 @@ def test_a_ban_ends_changes_and_messages(subscription: str) -> None:
 
 def test_a_ban_is_not_decided_for_a_login_under_earlier_rules() -> None:
     employee = Employee.under(BY_KEY)
-    database = employee.site.node.node.catalogue.by_name[b"d"]
+    database = employee.site.node.core.catalogue.by_name[b"d"]
     policy = VisitorPolicy(database, Principal(b"signed:eve", rules=b"an earlier digest"))
     with pytest.raises(CommandError, match="the rules have changed"):
         policy.effective_principal()

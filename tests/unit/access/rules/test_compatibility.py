@@ -108,8 +108,8 @@ def test_new_settings_are_accepted_only_if_every_node_supports_them(
 def test_only_the_admin_writes_while_the_rules_are_unreadable() -> None:
     site = Site("[keys.a]")
     site.back_end.call("set", key="a", value=1, ttl_ms=1_000)
-    database = site.node.node.catalogue.by_name[b"d"]
-    site.node.node.writer.write_unchecked(
+    database = site.node.core.catalogue.by_name[b"d"]
+    site.node.core.writer.write_unchecked(
         database, RULES_KEY, parser.stored_form("[of_the_future]")
     )
     assert site.back_end.call("set", key="a", value=2)["data"]["kind"] == "unavailable"

@@ -73,7 +73,7 @@ def test_a_back_end_can_import_history() -> None:
 def test_counting_does_not_change_what_linked_sites_exchange(
     text: bytes, counted: bytes, bare: bytes
 ) -> None:
-    database, (rule,) = Site(RULES).node.node.catalogue.by_name[b"d"], parse(RULES).keys
+    database, (rule,) = Site(RULES).node.core.catalogue.by_name[b"d"], parse(RULES).keys
     assert value_checks.with_counts(rule, database.key_index, b"posts/1", text) == counted
     assert value_checks.with_counts(rule, database.key_index, b"posts/1", counted) is counted
     assert {value_checks.without_counts(rule, one) for one in (text, counted)} == {bare}

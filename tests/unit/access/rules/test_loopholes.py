@@ -54,7 +54,9 @@ def test_stored_rules_work_with_a_warning_until_they_change(settings: str, advic
     text = OPEN + settings
     node = site.node.node
     with capturedLogs() as events:
-        node.pipeline.state.change(node.catalogue.by_name[b"d"], SET, RULES_KEY, stored_form(text))
+        node.core.pipeline.state.change(
+            node.core.catalogue.by_name[b"d"], SET, RULES_KEY, stored_form(text)
+        )
         assert "version" in site.visitor("ann").call("remove", key="a")
         assert site.admin.call("set_rules", text=text) == {}
     assert sum(advice in formatEvent(event) for event in events) == 1
@@ -63,7 +65,7 @@ def test_stored_rules_work_with_a_warning_until_they_change(settings: str, advic
 
 
 def test_a_warning_during_a_restore_has_the_name_that_the_user_knows() -> None:
-    database = Site("").node.node.catalogue.by_name[b"d"]
+    database = Site("").node.core.catalogue.by_name[b"d"]
     database.name = STAGED + b"d"
     database.rules = stored_form(OPEN + 'schema.required = ["text"]')
     with capturedLogs() as events:

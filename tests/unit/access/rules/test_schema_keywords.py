@@ -97,7 +97,9 @@ def test_stored_rules_keep_working_and_the_log_warns() -> None:
     site, text = Site(""), rules('type = "string", maxlength = 3')
     node = site.node.node
     with capturedLogs() as events:
-        node.pipeline.state.change(node.catalogue.by_name[b"d"], SET, RULES_KEY, stored_form(text))
+        node.core.pipeline.state.change(
+            node.core.catalogue.by_name[b"d"], SET, RULES_KEY, stored_form(text)
+        )
         ann = site.visitor("ann")
         assert "version" in ann.call("set", key="a", value="long")
         assert kind(ann.call("set", key="a", value=1)) == "invalid"

@@ -124,7 +124,9 @@ def test_a_stored_unbounded_schema_denies_visitors_writes_to_its_template(
 ) -> None:
     node, call = deployment.primary.node, deployment.call
     with capturedLogs() as events:
-        node.pipeline.state.change(node.catalogue.by_name[b"d"], SET, RULES_KEY, stored_form(TREES))
+        node.core.pipeline.state.change(
+            node.core.catalogue.by_name[b"d"], SET, RULES_KEY, stored_form(TREES)
+        )
         deployment.wait()
         ann, back_end = deployment.page(token_of("ann")), deployment.page("t")
         tree: Any = 1

@@ -27,7 +27,7 @@ list = "anyone"
 
 
 def policy_in(site: Site, user: bytes | None = b"signed:ann") -> VisitorPolicy:
-    database = site.node.node.catalogue.by_name[b"d"]
+    database = site.node.core.catalogue.by_name[b"d"]
     return VisitorPolicy(database, Principal(user, rules=rules_of(database).digest))
 
 

@@ -122,7 +122,7 @@ def test_invalid_settings_are_refused(text: str, message: str) -> None:
 
 def test_only_a_current_token_of_the_server_proves_a_renewal() -> None:
     scene = scene_with_server()
-    keys = scene.node.node.provider_keys
+    keys = scene.node.core.provider_keys
     valid = account_token()
     assert not keys.is_accounts_token(valid.encode())
     scene.login(valid)
@@ -140,7 +140,7 @@ def test_the_token_of_a_copy_under_another_origin_is_refused() -> None:
     assert any("belongs to another issuer" in formatEvent(event) for event in events)
     assert scene.login(account_token())["user"] == "account:ann"
     assert "code" in scene.login(copied)
-    keys = scene.node.node.provider_keys
+    keys = scene.node.core.provider_keys
     assert keys.is_accounts_token(account_token().encode())
     assert not keys.is_accounts_token(copied.encode())
 

@@ -181,7 +181,7 @@ def test_a_token_without_a_valid_signature_is_refused(token: str, keys: str | No
     client = node.tcp()
     assert client.ask(f"use-db d jwt {token}") == INVALID
     assert client.ask("get a1").startswith("error no-db-selected")
-    assert node.node.counters.failed_logins == 1
+    assert node.core.counters.failed_logins == 1
 
 
 @pytest.mark.parametrize(
@@ -228,7 +228,7 @@ def test_a_signed_token_with_invalid_claims_is_refused_with_the_reason(
     assert client.ask("get a1").startswith("error no-db-selected")
     # This is not a failed login: otherwise expired tokens could lock out an address that many
     # visitors share.
-    assert node.node.counters.failed_logins == 0
+    assert node.core.counters.failed_logins == 0
 
 
 def test_claims_that_are_no_object_are_refused(node: MemoryNode) -> None:
@@ -355,7 +355,7 @@ def test_expiry_is_announced_and_then_ends_the_watches(
     change(node, "z")
     assert watcher.received() == []
     assert watcher.ask("get a1")[0] == "error no-db-selected\n"
-    assert node.node.counters.tokens_expired == 1
+    assert node.core.counters.tokens_expired == 1
     connections = node.admin("use-db d t")
     assert connections.ask("get $connections") == "value 1\nok \n"
     # The client can log in again on the same connection.
@@ -382,7 +382,7 @@ def test_renewing_a_token_loses_and_repeats_no_change(
             f"changed a1 {number}.5\n",
         ]
         assert received.count(OK) == 2
-    assert node.node.counters.tokens_expired == 0
+    assert node.core.counters.tokens_expired == 0
     node.clock.advance(300)
     assert watcher.received() == ["token-expiring 60\n", "token-expired d\n"]
 
@@ -405,7 +405,7 @@ def test_a_long_lived_token_stays_valid_until_its_expiry(node: MemoryNode) -> No
 
 def test_a_jump_of_the_wall_clock_expires_a_token_within_a_minute(node: MemoryNode) -> None:
     client = using(node, signed(exp=NOW + 86_400))
-    node.node.revoker.clock = SkewedClock(node.clock, lambda: 90_000)
+    node.core.revoker.clock = SkewedClock(node.clock, lambda: 90_000)
     node.clock.advance(60)
     assert client.received() == "token-expired d\n"
 
@@ -538,7 +538,7 @@ def test_signing_keys_change_only_through_set_signing_keys_by_an_admin(node: Mem
     assert admin.ask("remove $$signing_keys") == output
     assert admin.ask("replicate d $$signing_keys 7 x") == output
     assert admin.ask("set-signing-keys later x").startswith("error set-signing-keys takes keep")
-    assert admin.ask(f"use-db $admin {node.node.info.password.decode()}") == OK
+    assert admin.ask(f"use-db $admin {node.core.info.password.decode()}") == OK
     assert admin.ask(f"set-signing-keys keep {SECRET}") == "error $admin takes no signed tokens \n"
 
 
@@ -569,7 +569,7 @@ def test_the_signing_secret_is_never_shown_or_stored_in_clear(node: MemoryNode) 
     node = node_with(oplog=FileOplog(disk, 1, execute))
     admin = node.admin("use-db d t")
     assert admin.ask("get $$signing_keys") == "value <hidden>\nok \n"
-    stored_keys = node.node.catalogue.by_name[b"d"].value(b"$$signing_keys") or b""
+    stored_keys = node.core.catalogue.by_name[b"d"].value(b"$$signing_keys") or b""
     assert stored_keys.startswith(b"$sealed$")
     encoded = jwt.utils.base64url_encode(SECRET.encode())
     for secret in (SECRET.encode(), encoded):
@@ -629,8 +629,8 @@ def forwarded_set(
 ) -> tuple[ClientIdentity, bytes]:
     """Return a ``set`` in the database ``d``, as a secondary sends it."""
     node, call = nodes.nodes[1].node, parse(b"set %b 1" % key)
-    identity = ClientIdentity(node.catalogue.by_name[b"d"].number, principal)
-    return identity, encode_call(call, node.registry.operations[call.operation])
+    identity = ClientIdentity(node.core.catalogue.by_name[b"d"].number, principal)
+    return identity, encode_call(call, node.core.registry.operations[call.operation])
 
 
 def test_the_primary_checks_the_permissions_of_a_forwarded_write_again() -> None:
@@ -723,8 +723,8 @@ def test_the_audit_log_names_the_user_and_hides_tokens_and_keys(node: MemoryNode
     observer = lambda event: events.append(event)  # noqa: E731
     globalLogPublisher.addObserver(observer)
     try:
-        node.node.pipeline.dispatcher.audit = Audit(
-            node.node.catalogue, node.node.registry.operations
+        node.core.pipeline.dispatcher.audit = Audit(
+            node.core.catalogue, node.core.registry.operations
         )
         token = signed()
         node.tcp().ask(f"use-db d jwt {token}")
@@ -788,13 +788,13 @@ def test_keys_that_cannot_be_decrypted_do_not_count_as_failed_logins() -> None:
     changed = MemoryNode(oplog=oplog, storage=storage, password="another")
     for _ in range(20):
         assert changed.tcp().ask(f"use-db d jwt {signed()}") == INVALID
-    assert changed.node.counters.failed_logins == 0
+    assert changed.node.core.counters.failed_logins == 0
 
 
 def test_unencrypted_signing_keys_are_ignored() -> None:
     """Such keys can come from the import of a handwritten file."""
     node = node_with(json.dumps(jwk(RSA_KEY)))
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     oct_key = {"kty": "oct", "k": jwt.utils.base64url_encode(SECRET.encode()).decode()}
     text = json.dumps({"keys": [oct_key]}).encode()
     database.store((text, 5, database.last_index, 0, 0, database.number, b"$$signing_keys"))

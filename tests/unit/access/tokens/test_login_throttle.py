@@ -205,7 +205,7 @@ def test_a_delayed_login_also_delays_the_commands_behind_it(
     node.clock.advance(0.2)
     node.settle()
     assert client.received() == response
-    assert node.node.counters.delayed_logins == 1
+    assert node.core.counters.delayed_logins == 1
 
 
 def test_clients_that_disconnect_during_a_delay_do_not_affect_later_logins(
@@ -229,8 +229,8 @@ def test_many_connections_from_one_address_share_one_failure_limit(node: MemoryN
         node.clock.advance(1.0)
         node.settle()
     refused = "".join(client.received() for client in clients)
-    assert node.node.counters.failed_logins < 40
-    assert refused.count("Invalid token") == node.node.counters.failed_logins
+    assert node.core.counters.failed_logins < 40
+    assert refused.count("Invalid token") == node.core.counters.failed_logins
     assert "too many failed logins" in refused
 
 
@@ -253,7 +253,7 @@ def test_known_credentials_are_accepted_at_once_during_an_attack(
     assert node.ws().ask(login)[-1] == "ok \n"
     assert node.tcp().ask(login).endswith("ok \n")
     waiting(node, f"{login}x")
-    assert node.node.counters.delayed_logins > 20
+    assert node.core.counters.delayed_logins > 20
 
 
 def test_known_credentials_skip_the_delay_over_http(node: MemoryNode) -> None:
@@ -301,7 +301,7 @@ def test_the_refusal_of_a_throttled_login_is_itself_delayed(node: MemoryNode) ->
     """Otherwise one connection could send thousands of attempts a second."""
     peer = node.tcp().protocol.session.identity.peer
     for _ in range(30):
-        node.node.login_throttle.failed(peer)
+        node.core.login_throttle.failed(peer)
     node.tcp().send("use-db d x")
     clients = [waiting(node, f"use-db d x{number}") for number in range(20)][2:]
     node.clock.advance(REFUSAL_SECONDS - 0.1)

@@ -298,7 +298,7 @@ def test_a_login_fails_if_its_database_changes_while_it_waits(change: str) -> No
     held = site.web.held = []
     page = site.waiting(token())
     if change == "stop":
-        site.node.node.stop()
+        site.node.core.stop()
         assert held[0].called
     else:
         if change == "drop":

@@ -259,7 +259,7 @@ def test_a_user_is_signed_in_only_while_its_token_lacks_the_guest_claim() -> Non
     page.call("login", database="d", token=token(firebase={"via": "google.com"}))
     assert "position" in page.call("watch", patterns=["private"])
     page.call("login", database="d", token=token(**GUEST))
-    assert site.node.node.pipeline.subscriptions.count == 0
+    assert site.node.core.pipeline.subscriptions.count == 0
 
 
 @pytest.mark.parametrize(("user", "is_allowed"), [("p:ann", False), ("pp:ann", True)])

@@ -55,7 +55,7 @@ def make(threads: Callable[..., Deferred[Any]]) -> ScryptSecrets:
 
 def renew(node: MemoryNode, threads: Callable[..., Deferred[Any]]) -> None:
     """Make a node forget the tokens that it has verified."""
-    vars(node.node.secrets).update(vars(make(threads)))
+    vars(node.core.secrets).update(vars(make(threads)))
 
 
 def result_of(deferred: Deferred[Any]) -> list[Any]:
@@ -278,7 +278,7 @@ def test_an_unknown_user_takes_as_long_as_a_wrong_token(node: MemoryNode, thread
     assert client.received() == ""
     ((_, function, arguments),) = threads.waiting
     assert function is check_secret
-    assert arguments == (b"t", node.node.secrets.hash_of_no_token)
+    assert arguments == (b"t", node.core.secrets.hash_of_no_token)
     finish(node, threads)
     assert client.received() == "error Invalid token \n"
     # A login as an unknown user fails even if an admin creates that user, with the same token,
@@ -311,8 +311,8 @@ def test_a_login_is_refused_and_counted_when_too_many_checks_are_waiting(
         client.send(f"use-db d wrong{number}\nping")
     refused = f"error {TOO_MANY.text} \npong\nok \n"
     assert [client.received() for client in clients[-3:]] == ["", refused, refused]
-    assert node.node.counters.refused_logins == 2
-    assert node.node.counters.failed_logins == 0
+    assert node.core.counters.refused_logins == 2
+    assert node.core.counters.failed_logins == 0
     log_lines = [event for event in logged if "too many tokens" in str(formatEvent(event))]
     assert len(log_lines) == 1
 
@@ -368,9 +368,9 @@ def test_a_connection_that_closes_during_a_check_runs_no_further_commands(
     finish(node, threads)
     assert other.received() == ""
     assert other.ask("get a") == "value <Empty>\nok \n"
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     assert list(database.sessions) == [other.protocol.session]
-    assert node.node.counters.connections == 1
+    assert node.core.counters.connections == 1
 
 
 def test_a_connection_that_closes_during_a_valid_login_is_not_counted(
@@ -503,7 +503,7 @@ def test_no_secret_appears_in_storage_responses_or_log_messages(logged: list[Log
     assert sent[0] == "create-db success\nok \n"
     saved: list[object] = [op for batch in node.oplog.read(0) for op in batch]
     node.storage.load(saved.append, saved.extend)
-    saved += [op for d in node.node.catalogue.by_id.values() for s in d.shards for op in s.values()]
+    saved += [op for d in node.core.catalogue.by_id.values() for s in d.shards for op in s.values()]
     texts = [repr(op) for op in saved] + sent + watcher.received()
     texts += [str(formatEvent(event)) + repr(event.get("log_failure")) for event in logged]
     assert len(saved) > 20

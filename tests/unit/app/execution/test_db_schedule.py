@@ -86,7 +86,7 @@ def test_a_wrong_request_stores_nothing(
     with pytest.raises(error, match=message):
         result(node.clock, db.schedule(**{"job": remind, "after": 60} | options))
     assert jobs(node) == []
-    assert node.node.counters.plugin_errors == 0
+    assert node.core.counters.plugin_errors == 0
 
 
 def test_the_token_of_a_database_can_neither_schedule_nor_cancel(app: App) -> None:
@@ -111,7 +111,7 @@ def test_the_share_and_the_growth_of_an_address_apply_on_a_secondary(
     with pytest.raises(client.TooLarge, match="growth"):
         result(nodes.clock, db.schedule(remind, {"text": "a" * 20_000}), 1)
     result(nodes.clock, db.schedule(remind, after=60, key="a"), 1)
-    (entry,) = primary.node.catalogue.by_name[b"shop"].jobs.values()
+    (entry,) = primary.node.core.catalogue.by_name[b"shop"].jobs.values()
     assert header_of(entry).charged_address == "203.0.113.1"
     with pytest.raises(client.TooLarge, match="one address may have 1"):
         result(nodes.clock, db.schedule(remind), 1)

@@ -74,7 +74,7 @@ def test_refused_fails_a_job_without_retries() -> None:
     (job,) = jobs(node)
     assert (job["state"], job["attempts"]) == ("failed", 1)
     assert job["error"] == "Refused: The card was declined."
-    assert node.node.counters.jobs_failed == 1
+    assert node.core.counters.jobs_failed == 1
 
 
 def test_a_thread_that_outlives_its_timeout_gets_closed(gate: Gate) -> None:
@@ -120,7 +120,7 @@ def test_a_function_with_too_many_abandoned_threads_waits_and_others_run(
         node.clock.advance(100)
     assert sum("is not started again" in formatEvent(event) for event in events) == 1
     hanging = gate.threads("job")
-    assert len(hanging) == node.node.counters.threads_abandoned == 2
+    assert len(hanging) == node.core.counters.threads_abandoned == 2
     schedule(node, "other")
     node.run_threads()
     assert ask(node, "get", key="other")["value"] is True

@@ -67,7 +67,7 @@ def test_a_failed_job_is_removed_after_fourteen_days(app: App) -> None:
     days = 14.1
     node.clock.advance(2)
     assert states(node) == ["scheduled"]
-    assert node.node.counters.jobs_expired == 1
+    assert node.core.counters.jobs_expired == 1
 
 
 def test_neither_metrics_nor_a_new_primary_decode_all_jobs_in_one_step(

@@ -69,7 +69,7 @@ def test_the_metrics_have_each_declared_function_and_no_other() -> None:
     ask(node, "call", name="undeclared")
     node.clock.advance(30)
     monitoring = Monitoring(
-        lambda: node.node.replica_set, node.node.catalogue, node.lines, node.frames
+        lambda: node.core.replica_set, node.core.catalogue, node.lines, node.frames
     )
     families = {family.name: family for family in monitoring.collect()}
 

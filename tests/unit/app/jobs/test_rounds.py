@@ -101,7 +101,7 @@ def test_a_step_down_stores_the_ends_that_wait_for_their_round() -> None:
     disk.schedule([0, 2, 50_000])
     disk.run_until_started(3)
     disk.node.clock.advance(3 * TICK)
-    stored = disk.node.node.catalogue.by_name[b"shop"].jobs
+    stored = disk.node.core.catalogue.by_name[b"shop"].jobs
     assert len(stored) == 3
-    disk.node.node.step_down()
+    disk.node.core.step_down()
     assert len(stored) == 1

@@ -76,7 +76,7 @@ def test_a_write_runs_only_its_page() -> None:
         args = {"room": "a", "page": {"size": 2, "after": after, "until": until}}
         visitor.call("watch", call={"name": "history", "args": args})
         after = until
-    totals = site.node.node.plugin_calls.counters.functions[b"d", "query", "history"]
+    totals = site.node.core.plugin_calls.counters.functions[b"d", "query", "history"]
     for at in range(7):
         before = totals.calls
         site.set({f"messages/a/{at}": message(at, text="edited")})

@@ -65,7 +65,7 @@ class QuerySite(Site):
 
         super().__init__(RULES, MemoryNode(plugins=[app], clock=clock, limits=Limits(**limits)))
         self.cpu_share = 1.0
-        self.node.node.plugin_calls.time_limit.cpu_time = lambda: clock.now * self.cpu_share
+        self.node.core.plugin_calls.time_limit.cpu_time = lambda: clock.now * self.cpu_share
         self.set({"members/a/signed:ann/x": 1, "members/a/signed:bob/x": 1})
 
     def watcher(self, user: str = "ann", name: str = "private", **args: Any) -> PageConnection:
@@ -122,7 +122,7 @@ def test_a_write_beyond_the_limit_causes_no_run(reverse: bool, far: int, near: i
 def test_a_large_read_set_stays_exact_and_is_released(key: str) -> None:
     numbers = range(MAX_GROUPS + 1)
     site = QuerySite(lambda context: sum(context.get(key.format(n), 0) for n in numbers))
-    subscriptions = site.node.node.pipeline.subscriptions
+    subscriptions = site.node.core.pipeline.subscriptions
     page = site.watcher()
     assert len(subscriptions.groups) == 1
     site.set({key.format("1x"): 1, key.format(7): 2})
@@ -136,7 +136,7 @@ def test_users_with_equal_watches_get_their_own_results() -> None:
     pages = {user: site.watcher(user) for user in ("ann", "bob")}
     for page in pages.values():
         page.call("watch", patterns=["n/*"])
-    pipeline = site.node.node.pipeline
+    pipeline = site.node.core.pipeline
     send(site.back_end, "set", key="n/1", value=1)
     # Let the results change before the pass of the pattern, as when that pass is resting.
     pipeline.batches.commit()
@@ -329,8 +329,8 @@ def test_a_result_counts_as_memory_of_watches() -> None:
     site = QuerySite(lambda context: "x" * context.get("size", 1), watch_total=100_000)
     site.watcher()
     site.set({"size": 100_000})
-    assert site.node.node.counters.watches_closed == 1
-    assert site.node.node.pipeline.subscriptions.total == 0
+    assert site.node.core.counters.watches_closed == 1
+    assert site.node.core.pipeline.subscriptions.total == 0
 
 
 def test_a_slow_query_backs_off_and_many_writes_cause_one_run() -> None:
@@ -391,7 +391,7 @@ def test_many_cold_indexes_are_not_built_within_one_run(
     page = site.visitor("ann")
     if is_watched:
         call(page, "watch", call={"name": "private"})
-        (result,) = site.node.node.pipeline.subscriptions.results.values()
+        (result,) = site.node.core.pipeline.subscriptions.results.values()
         assert (result.body, result.backoff) == (b'"value":100', 0)
     else:
         assert call(page, "read_call", name="private")["value"] == 100
@@ -481,7 +481,7 @@ def test_a_result_is_not_shared_after_its_array_index_became_unreadable(
 ) -> None:
     site = QuerySite(lambda context: context.count("n/*", where={"[]": 1}))
     site.watcher("ann", "public")
-    subscriptions = site.node.node.pipeline.subscriptions
+    subscriptions = site.node.core.pipeline.subscriptions
     # Postpone the removal of the first subscriber, as happens when there are thousands.
     monkeypatch.setattr(subscriptions, "defer_end", lambda *_: True)
     site.set({"n/hidden": [1] * 300})

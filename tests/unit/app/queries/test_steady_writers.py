@@ -132,6 +132,6 @@ def test_a_write_behind_parked_responses_sends_its_keys_at_once(write: str) -> N
     call(canvas.page, "watch", patterns=["x"])
     for x in (1, 2):
         canvas.send(x, *WRITES[write](x))
-    canvas.node.node.pipeline.batches.commit()
+    canvas.node.core.pipeline.batches.commit()
     sent = [message["params"]["changes"] for message in canvas.page.messages()]
     assert [change["value"] for changes in sent for change in changes] == [1, 2]

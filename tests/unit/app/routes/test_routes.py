@@ -133,7 +133,7 @@ def test_the_outcome_of_a_route_decides_the_status(
     app.route("/hook", methods=["POST"])(lambda db, request: function(request))
     node = start(app)
     assert Client(node, "POST /hook", b"{").wait()[::2] == (status, body)
-    assert node.node.counters.plugin_errors == errors
+    assert node.core.counters.plugin_errors == errors
 
 
 def test_a_body_with_half_of_a_surrogate_pair_is_refused_with_that_cause() -> None:
@@ -190,7 +190,7 @@ def test_each_address_has_its_own_rate() -> None:
     responses = [Client(node, "GET /hook", address=address).wait() for address in (1, 1, 1, 2)]
     assert [status for status, _, _ in responses] == [200, 200, 429, 200]
     assert "retry-after: 30" in responses[2][1]
-    assert node.node.counters.routes_refused == 1
+    assert node.core.counters.routes_refused == 1
 
 
 def test_the_writes_of_a_route_count_towards_the_growth_of_its_client() -> None:
@@ -341,7 +341,7 @@ def test_the_calls_errors_and_time_of_a_route_are_counted(gate: Gate) -> None:
     node = start(app)
     Client(node, "GET /slow")
     node.clock.advance(4)
-    totals = node.node.counters.functions[b"shop", "route", "slow"]
+    totals = node.core.counters.functions[b"shop", "route", "slow"]
     assert (totals.calls, totals.errors, totals.seconds) == (1, 1, pytest.approx(3))
 
 
@@ -460,7 +460,7 @@ def test_the_cpu_time_of_a_route_is_charged_to_its_client(monkeypatch: pytest.Mo
     app = new_app()
     app.route("/a")(lambda db, request: Response(status=204))
     node = start(app)
-    scheduler = node.node.pipeline.scheduler
+    scheduler = node.core.pipeline.scheduler
     charged: list[object] = []
     monkeypatch.setattr(
         type(scheduler), "charge_forwarded", lambda _, account, seconds: charged.append(account)

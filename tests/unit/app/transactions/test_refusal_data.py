@@ -147,7 +147,7 @@ def test_the_primary_saves_a_limited_amount_of_data_for_a_secondary(
     page.deliver(b"".join(client_frame(json.dumps(request).encode()) for request in requests))
     nodes.run(0.1)
     assert [message["error"]["data"] for message in page.messages()[1:]] == [EXPECTED] * 12
-    table = nodes.nodes[nodes.primary()].node.catalogue.admin
+    table = nodes.nodes[nodes.primary()].node.core.catalogue.admin
     saved = [decode_responses(table.value(key) or b"") for key in table.response_sizes]
     results = [
         one for stored in saved for number in stored.responses for one in stored.results(number)

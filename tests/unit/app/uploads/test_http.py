@@ -92,7 +92,7 @@ def hold_threads(site: Site) -> list[Deferred[Any]]:
 def test_a_file_comes_down_equal_whatever_the_line_limit_is(site: Site, size: int) -> None:
     response = send(site, upload(site, LARGE[:size]))
     assert (response.status, response.body) == (200, LARGE[:size])
-    counters = site.node.node.counters
+    counters = site.node.core.counters
     assert counters.file_bytes_received == counters.file_bytes_sent == size
 
 
@@ -109,11 +109,11 @@ def test_the_file_of_an_expired_key_is_not_served_while_the_key_awaits_removal(s
     url = upload(site)
     site.admin.call("merge", key="f/1", value={"a": 1}, ttl_ms=1_000)
     assert send(site, url).status == 200
-    site.node.node.expiry.stop()
+    site.node.core.expiry.stop()
     site.node.clock.advance(2)
     assert send(site, url).status == 404
     assert site.admin.call("file_url", key="f/1")["data"]["kind"] == "not_found"
-    assert site.node.node.catalogue.by_name[b"d"].file_of(b"f/1")
+    assert site.node.core.catalogue.by_name[b"d"].file_of(b"f/1")
 
 
 def test_bad_chunks_are_refused(site: Site, tmp_path: Path) -> None:
@@ -140,7 +140,7 @@ def test_a_whole_download_of_a_damaged_object_fails(site: Site, tmp_path: Path, 
         assert (response.status, b"damaged" in response.body) == (404, True)
     else:
         assert len(response.body) < size
-    assert site.node.node.counters.file_store_failures == 1
+    assert site.node.core.counters.file_store_failures == 1
 
 
 def test_the_checksum_of_a_receipt_is_signed_and_computed_once(site: Site, tmp_path: Path) -> None:
@@ -220,7 +220,7 @@ def test_uploads_stop_at_the_floor_of_free_space(
     monkeypatch.setattr("shutil.disk_usage", lambda path: disk)
     assert put(site, url, 0, bytes(11))["status"] == 413
     assert "disk space" in str(site.admin.call("upload", key="f/1", size=11))
-    assert site.node.node.counters.file_space_refusals == 2
+    assert site.node.core.counters.file_space_refusals == 2
     assert send(site, upload(site, bytes(10))).status == 200
 
 
@@ -236,7 +236,7 @@ def test_a_damaged_store_gives_errors_that_are_not_cached(site: Site, tmp_path: 
         response = send(site, url)
         assert (response.status, response.headers["cache-control"]) == (status, "no-store")
         assert str(tmp_path).encode() not in response.body
-    assert site.node.node.counters.file_store_failures == 3
+    assert site.node.core.counters.file_store_failures == 3
 
 
 def test_a_failure_halfway_aborts_the_download(site: Site, tmp_path: Path) -> None:
@@ -285,7 +285,7 @@ def test_paused_downloads_give_up_their_chunks_and_read_them_again(site: Site) -
             site.node.settle()
     assert all(client.taken().partition(b"\r\n\r\n")[2] == content for client in clients)
     assert memory.total == 0
-    assert 20 < site.node.node.counters.file_bytes_sent / CHUNK_BYTES < 60
+    assert 20 < site.node.core.counters.file_bytes_sent / CHUNK_BYTES < 60
 
 
 def test_a_full_queue_refuses_new_transfers_and_no_chunk_of_admitted_ones(site: Site) -> None:
@@ -298,7 +298,7 @@ def test_a_full_queue_refuses_new_transfers_and_no_chunk_of_admitted_ones(site: 
     downloads = [begin_get(site.node, url) for _ in range(FILE_THREADS // 2 + 2)]
     assert send(site, url).headers["retry-after"] == "1"
     assert put(site, ticket(site, 1), 0, b"a")["status"] == 429
-    assert site.node.node.counters.transfers_refused == 2
+    assert site.node.core.counters.transfers_refused == 2
     uploader = Connection(site.node, site.node.site)
     uploader.deliver(f"PUT {begun}&offset=1 HTTP/1.1\r\nContent-Length: 1\r\n\r\nb".encode())
     site.node.node.files._limiter._max_waiting = 1
@@ -326,15 +326,15 @@ def test_a_secondary_that_lags_waits_briefly() -> None:
     secondary.node.files.store = primary.node.files.store
     primary.admin().ask("create-db d t")
     nodes.run(1)
-    database = primary.node.catalogue.by_name[b"d"]
+    database = primary.node.core.catalogue.by_name[b"d"]
     file_id = "a" * 32
     expires = int(primary.clock.wall()) + 100
     signature = url_signature(database, file_id, expires)
     url = f"/v1/files/d/{file_id}/a?expires={expires}&signature={signature}"
     primary.node.files.store.append(b"d", file_id, 0, b"abc", 3)
     record = FileRecord("f/1", 3, "text/plain", "a", 0)
-    primary.node.writer.write_unchecked(database, record_key(file_id), record.encode())
-    primary.node.writer.write_unchecked(
+    primary.node.core.writer.write_unchecked(database, record_key(file_id), record.encode())
+    primary.node.core.writer.write_unchecked(
         database, b"f/1", json.dumps({"file": {"id": file_id}}).encode()
     )
     client = begin_get(secondary, url, "Range: bytes=1-")
@@ -355,5 +355,5 @@ def test_slow_writers_behind_a_proxy_displace_only_their_own_address() -> None:
         clients.append(Connection(node, node.site))
         clients[-1].protocol.dataReceived(head % address + bytes(size))
         node.settle()
-    assert node.node.counters.unfinished_closed
+    assert node.core.counters.unfinished_closed
     assert not clients[0].transport.aborted

@@ -43,7 +43,7 @@ def put(site: Site, ticket: Any, offset: int = 0, data: bytes = b"a") -> bool:
 
 
 def files_of(site: Site) -> StoredFiles:
-    return site.node.node.catalogue.by_name[b"d"].files
+    return site.node.core.catalogue.by_name[b"d"].files
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from tests.support.memory_sets.quiet_set import QuietSet
 
 def test_a_node_alone_is_primary_at_once_logs_nothing_and_accepts_no_peers() -> None:
     node = MemoryNode()
-    assert node.node.replica_set.not_serving() is None
+    assert node.core.replica_set.not_serving() is None
     assert (node.oplog.count, node.timers(), node.replicas.accept_peer) == (0, [], None)
 
 
@@ -54,7 +54,7 @@ def test_writes_that_wait_for_a_flush_are_committed_before_the_node_stops() -> N
     node.replicas.flush().addCallback(lambda _: node.replicas.stop())
     while threads.busy:
         threads.run_one()
-    assert node.node.pipeline.journal.committed == node.oplog.last.index == 3
+    assert node.core.pipeline.journal.committed == node.oplog.last.index == 3
 
 
 def _give_data(node: SimulatedNode) -> None:

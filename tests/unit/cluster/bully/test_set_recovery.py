@@ -70,7 +70,7 @@ def test_a_full_sync_with_room_for_its_marker_only_does_not_end_the_process() ->
     assert node.running
     node.disk.room = None
     nodes.run(12.0)
-    assert (node.node.counters.full_syncs, write(nodes, 2)) == (1, OK)
+    assert (node.core.counters.full_syncs, write(nodes, 2)) == (1, OK)
 
 
 @pytest.mark.parametrize("durability", ["interval", "disk"])
@@ -93,7 +93,7 @@ def test_two_primaries_elected_without_a_quorum_become_one_after_the_partition()
     assert [write(nodes, place) for place in nodes.primaries()] == [OK, OK]
     nodes.network.heal()
     nodes.until(nodes.is_formed)
-    assert sum(node.node.counters.tails_cut for node in nodes.running()) == 1
+    assert sum(node.core.counters.tails_cut for node in nodes.running()) == 1
 
 
 def test_empty_nodes_that_have_formed_a_second_replica_set_are_reported() -> None:
@@ -147,10 +147,10 @@ def test_a_node_whose_admission_was_undone_by_a_failover_joins_again() -> None:
     nodes.start(4)
     nodes.until(lambda: nodes.nodes[4].member.peers.is_member)
     # The new node must have an entry that the next primary lacks.
-    logs = {number: node.node.journal.oplog for number, node in nodes.nodes.items()}
+    logs = {number: node.core.journal.oplog for number, node in nodes.nodes.items()}
     nodes.until(lambda: logs[4].last.index > logs[2].last.index)
     nodes.nodes[1].crash()
-    while not nodes.nodes[4].node.counters.tails_cut:
+    while not nodes.nodes[4].node.core.counters.tails_cut:
         assert nodes.clock.seconds() < 20.0
         nodes.run(0.0001)
     assert not nodes.nodes[4].member.voter.identity.hard_state.left

@@ -119,8 +119,8 @@ def test_secondaries_accept_and_count_entries_whose_timestamps_are_in_the_future
     set_.until(set_.is_formed)
     secondary = next(node for node in set_.running() if node.place != primary)
     ahead = secondary.oplog.last.index - before
-    assert secondary.node.counters.stamps_ahead == ahead >= 10
-    assert set_.nodes[primary].node.counters.stamps_ahead == 0
+    assert secondary.node.core.counters.stamps_ahead == ahead >= 10
+    assert set_.nodes[primary].node.core.counters.stamps_ahead == 0
     assert said(events, "ahead of the clock of this node", "warn") == 2
     (log_lines,) = set_.ask(secondary.place, "cluster-state json")
     assert f'"stamps_ahead": {ahead}' in log_lines
@@ -438,9 +438,9 @@ def test_a_full_sync_completes_despite_a_forced_election(
     assert set_.ask(primary, "create-db d t", "use-db d t", *values)[-1] == "ok \n"
     for place in (1, 2):
         node = set_.nodes[place].node
-        node.snapshots.take_changed()
+        node.core.snapshots.take_changed()
         set_.run(1.0)
-        node.pipeline.journal.log.trim(node.snapshots.trimmable_index(), 0)
+        node.core.pipeline.journal.log.trim(node.core.snapshots.trimmable_index(), 0)
         set_.run(1.0)
         assert node.oplog.first > 100
     for place in (1, 2):
@@ -451,8 +451,8 @@ def test_a_full_sync_completes_despite_a_forced_election(
     set_.until(lambda: sender.count == 1)
     place = {"primary": primary, "secondary": 3 - primary, "receiver": 3}[where]
     assert set_.ask(place, "debug force-election") == ["ok \n"]
-    assert set_.nodes[3].node.counters.full_syncs == 0
+    assert set_.nodes[3].node.core.counters.full_syncs == 0
     set_.until(lambda: set_.primaries() and set_.nodes[1].member.voter.election.number > 1, 5.0)
     set_.until(set_.is_formed)
-    assert set_.nodes[3].node.counters.full_syncs == 1
+    assert set_.nodes[3].node.core.counters.full_syncs == 1
     assert set_.ask(3, "use-db d t", "get k399")[-1] == f"value {'x' * 200}\nok \n"

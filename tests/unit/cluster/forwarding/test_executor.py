@@ -68,7 +68,7 @@ class Primary:
     def saved(self, session: int) -> idempotency.SavedResponses | None:
         """Return the results that the primary has saved for a session."""
         node = self.node.node
-        return node.pipeline.idempotency.find(node.catalogue.admin, session)
+        return node.core.pipeline.idempotency.find(node.core.catalogue.admin, session)
 
     def run(self, request: int, *texts: bytes, lowest: int = 1) -> tuple[WriteResult, ...] | None:
         """Run classic commands as one request, and return the results, or None if it is pending."""
@@ -76,7 +76,7 @@ class Primary:
 
     def send(self, request: int, *calls: bytes, lowest: int = 1) -> tuple[WriteResult, ...] | None:
         """Run a request of encoded calls."""
-        database = self.node.node.catalogue.by_name.get(b"d")
+        database = self.node.core.catalogue.by_name.get(b"d")
         identity = ClientIdentity(
             None if database is None else database.number, Principal(admin=True)
         )
@@ -182,7 +182,7 @@ def test_a_value_that_is_not_json_is_refused(value: bytes) -> None:
 
 
 def test_every_operation_that_is_forwarded_has_arguments_that_can_be_checked() -> None:
-    for operation in MemoryNode().node.registry.operations.values():
+    for operation in MemoryNode().node.core.registry.operations.values():
         if operation.writes:
             for parameter in inspect.signature(operation.run, eval_str=True).parameters.values():
                 assert parameter.annotation in (
@@ -200,7 +200,9 @@ def test_the_primary_audits_what_only_an_admin_may_forward(
 ) -> None:
     client, node = three.nodes[2].admin("use-db d t"), three.nodes[1].node
     file = AuditFile(str(tmp_path / "audit"), three.clock, node)
-    node.pipeline.dispatcher.audit = Audit(node.catalogue, node.registry.operations, node)
+    node.core.pipeline.dispatcher.audit = Audit(
+        node.core.catalogue, node.core.registry.operations, node
+    )
     received = responses(three, client, "rp 1 set k v")
     file.close()
     assert received == "ok \n"
@@ -242,7 +244,7 @@ def test_a_node_whose_session_is_gone_opens_another(three: MemorySet) -> None:
 
 def test_a_command_that_is_repeated_while_it_hashes_a_secret_runs_once() -> None:
     primary, threads = Primary(SimulatedFiles()), Threads()
-    primary.node.node.secrets._in_thread = threads
+    primary.node.core.secrets._in_thread = threads
     threads.hold = True
     for _ in range(2):
         assert primary.run(1, b"create-db e t") is None
@@ -254,7 +256,7 @@ def test_a_command_that_is_repeated_while_it_hashes_a_secret_runs_once() -> None
 
 def test_a_hash_that_was_started_in_an_earlier_epoch_does_not_complete_the_command() -> None:
     primary, threads = Primary(SimulatedFiles()), Threads()
-    primary.node.node.secrets._in_thread = threads
+    primary.node.core.secrets._in_thread = threads
     threads.hold = True
     assert primary.run(1, b"create-db e t") is None
     primary.executor.stop()

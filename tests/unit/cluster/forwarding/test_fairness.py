@@ -48,7 +48,7 @@ def test_heavy_visitors_of_a_secondary_get_half_of_the_primary_at_most(
     assert all(attacker.waits for attacker in attackers)
     assert median(reader.waits) < DEAR / 2
     assert max(writer.waits) < 4 * DEAR
-    is_heavy = nodes.node.node.pipeline.scheduler.is_heavy
+    is_heavy = nodes.node.core.pipeline.scheduler.is_heavy
     assert all(is_heavy(attacker.page.protocol.session.identity.account) for attacker in attackers)
     assert not is_heavy(writer.page.protocol.session.identity.account)
 
@@ -59,7 +59,7 @@ def test_a_heavy_visitor_of_a_secondary_sees_its_vote_counted_before_the_respons
     nodes.call(nodes.admin, "set", key="questions/1", value={"text": "Why?"})
     page = nodes.page(token_of("ann"))
     nodes.call(page, "watch", patterns=["questions/*"])
-    nodes.node.node.pipeline.scheduler.charge(page.protocol.session.identity.account, 1.0)
+    nodes.node.core.pipeline.scheduler.charge(page.protocol.session.identity.account, 1.0)
     send(page, "set", key="votes/1/signed:ann", value=True)
     nodes.wait(3.0)
     change, response = page.messages()

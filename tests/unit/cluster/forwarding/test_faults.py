@@ -227,7 +227,7 @@ def test_a_write_sent_to_an_unreachable_primary_has_an_unknown_outcome(three: Me
 def test_the_timeout_of_a_slow_write_starts_only_when_the_primary_dies(three: MemorySet) -> None:
     threads = Threads()
     threads.hold = True
-    three.nodes[1].node.secrets._in_thread = threads
+    three.nodes[1].node.core.secrets._in_thread = threads
     admin = three.nodes[2].admin()
     forwarder(three, 2)._wait = 3.0
     admin.send("create-db e t")
@@ -382,7 +382,7 @@ def test_no_increment_is_applied_twice_under_random_faults(seed: int, majority: 
 def test_a_renewal_of_a_closed_connection_does_not_take_a_key_from_the_next_one(
     three: MemorySet, is_sent: bool
 ) -> None:
-    three.nodes[3].node.presence._address = b"node-3:3014"
+    three.nodes[3].node.core.presence._address = b"node-3:3014"
     old = three.nodes[3].page("d", "t", session="s" * 32)
     old.call("set", key="here", value=1, ephemeral=True)
     three.run(0.1)
@@ -397,12 +397,12 @@ def test_a_renewal_of_a_closed_connection_does_not_take_a_key_from_the_next_one(
     until_current(three, 3)
     three.run(1.0)
     assert forwarder(three, 3).pending == 0
-    owners = three.nodes[1].node.catalogue.by_name[b"d"].lifetimes.by_owner
+    owners = three.nodes[1].node.core.catalogue.by_name[b"d"].lifetimes.by_owner
     assert list(owners) == [new.protocol.session.identity.owner]
 
 
 def test_a_client_must_reconnect_when_a_late_renewal_has_taken_its_key(three: MemorySet) -> None:
-    three.nodes[3].node.presence._address = b"node-3:3014"
+    three.nodes[3].node.core.presence._address = b"node-3:3014"
     old = three.nodes[3].page("d", "t", session="s" * 32)
     new = three.nodes[1].page("d", "t", session="s" * 32)
     old.call("set", key="here", value=1, ephemeral=True)
@@ -422,7 +422,7 @@ def test_a_client_must_reconnect_when_a_late_renewal_has_taken_its_key(three: Me
 
 
 def test_another_key_under_the_same_session_name_closes_no_connection(three: MemorySet) -> None:
-    three.nodes[3].node.presence._address = b"node-3:3014"
+    three.nodes[3].node.core.presence._address = b"node-3:3014"
     worker = three.nodes[1].page("d", "t", session="worker-1")
     worker.call("set", key="lock", value=1, ephemeral=True)
     stranger = three.nodes[3].page("d", "t", session="worker-1")

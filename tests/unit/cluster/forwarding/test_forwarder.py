@@ -142,7 +142,7 @@ def test_random_commands_get_the_same_output_on_a_secondary_as_on_a_node_alone(s
     for node in (alone, *nodes.nodes.values()):
         # Disable the login throttle, because the lone node and the replica set have different
         # clocks.
-        vars(node.node.login_throttle).update(vars(LoginThrottle(0, node.clock)))
+        vars(node.core.login_throttle).update(vars(LoginThrottle(0, node.clock)))
     here, there = at(nodes, 2), alone.tcp()
     there.ask("use-db d t")
     received, expected = "", ""
@@ -246,13 +246,13 @@ def begin_restore(nodes: MemorySet, client: LineConnection) -> None:
 def test_each_step_of_a_restore_may_reach_another_node(three: MemorySet) -> None:
     begin_restore(three, three.nodes[2].admin())
     assert responses(three, three.nodes[3].admin(), "restore-commit 1") == "restored 1 2\nok \n"
-    assert three.nodes[3].node.catalogue.by_name[b"new"].value(b"k") == b"v"
+    assert three.nodes[3].node.core.catalogue.by_name[b"new"].value(b"k") == b"v"
 
 
 def test_a_secondary_cancels_a_restore_on_the_primary(three: MemorySet) -> None:
     begin_restore(three, three.nodes[2].admin())
     assert responses(three, three.nodes[3].admin(), "restore-drop 1") == "ok \n"
-    assert three.nodes[1].node.catalogue.staged() == []
+    assert three.nodes[1].node.core.catalogue.staged() == []
 
 
 def test_an_election_aborts_a_restore_even_if_the_same_node_wins(three: MemorySet) -> None:
@@ -265,7 +265,7 @@ def test_an_election_aborts_a_restore_even_if_the_same_node_wins(three: MemorySe
     three.run(5.0)
     assert three.primary() == 1
     assert responses(three, client, "restore-commit 1") == "error no such restore \n"
-    assert b"new" not in three.nodes[1].node.catalogue.by_name
+    assert b"new" not in three.nodes[1].node.core.catalogue.by_name
     assert state(three.nodes[2]) == state(three.nodes[1])
 
 
@@ -376,7 +376,7 @@ def test_clients_queue_when_the_node_reaches_its_limit_of_pending_writes() -> No
 def test_commands_that_hash_a_secret_do_not_delay_other_writes(three: MemorySet) -> None:
     threads = Threads()
     threads.hold = True
-    three.nodes[1].node.secrets._in_thread = threads
+    three.nodes[1].node.core.secrets._in_thread = threads
     admins = [three.nodes[2].admin("use-db d t") for _ in range(6)]
     for number, admin in enumerate(admins):
         admin.send(f"create-db e{number} t\nset k{number} 1")

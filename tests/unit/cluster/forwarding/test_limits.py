@@ -86,7 +86,7 @@ def test_a_busy_primary_runs_the_beginning_of_a_request_and_the_rest_follows_in_
     # Each reading of the clock advances it by 1 ms, so the primary uses up its time slice after a
     # few commands.
     ticks = count()
-    nodes.nodes[1].node.pipeline.scheduler.seconds = lambda: next(ticks) / 1000.0
+    nodes.nodes[1].node.core.pipeline.scheduler.seconds = lambda: next(ticks) / 1000.0
     clients = [at(nodes, place) for place in (2, 2, 3)]
     for number, client in enumerate(clients):
         client.send("\n".join(f"set-safe k{number} {n} {n}" for n in range(100)))

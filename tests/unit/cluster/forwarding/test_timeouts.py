@@ -127,7 +127,7 @@ def test_without_a_primary_a_write_is_refused_and_never_runs() -> None:
 
 def test_a_write_that_waits_for_room_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = formed()
-    pipeline = nodes.nodes[2].node.pipeline
+    pipeline = nodes.nodes[2].node.core.pipeline
     monkeypatch.setattr(pipeline, "limits", replace(pipeline.limits, all_forwards=1))
     line = hurried(nodes)
     with late_primary(nodes):
@@ -150,7 +150,7 @@ def test_a_long_pipeline_succeeds_while_its_writes_complete(
     me: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes = formed()
-    pipeline = nodes.nodes[me].node.pipeline
+    pipeline = nodes.nodes[me].node.core.pipeline
     monkeypatch.setattr(pipeline, "limits", replace(pipeline.limits, forwards=2))
     line = hurried(nodes, me)
     nodes.delay = 0.02

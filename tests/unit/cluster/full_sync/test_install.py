@@ -84,7 +84,7 @@ def test_a_watcher_is_notified_of_the_changed_keys_and_keeps_its_watches() -> No
         "changed-version e 0 1",
         "removed b",
     ]
-    assert pair.secondary.node.counters.full_sync_changed_watches == 3
+    assert pair.secondary.node.core.counters.full_sync_changed_watches == 3
     assert watcher.ask("get a") == "value 2\nok \n"
     pair.admin.send("set c 7")
     pair.run(1.0)
@@ -106,7 +106,7 @@ def test_sessions_and_connection_counts_survive_and_the_new_permissions_apply() 
     assert "permission denied" in user.ask("get a")
     user.close()
     assert "value-version" in other.ask("get-safe $connections") != counted
-    database = pair.secondary.node.catalogue.by_name[b"s"]
+    database = pair.secondary.node.core.catalogue.by_name[b"s"]
     assert len(database.sessions) == 1
 
 
@@ -132,14 +132,14 @@ def test_clients_are_disconnected_if_their_database_is_replaced_by_one_with_its_
     pair.following.lead(Epoch(3, 2))
     admin = pair.secondary.admin()
     pair.secondary.oplog.replace(pair.primary.oplog.last, lambda: None)
-    number = pair.primary.node.catalogue.by_name[b"d"].number
-    pair.secondary.node.pipeline.journal.reset(number - 1, 0)
+    number = pair.primary.node.core.catalogue.by_name[b"d"].number
+    pair.secondary.node.core.pipeline.journal.reset(number - 1, 0)
     pair.secondary.oplog.replace(
         pair.secondary.oplog.last.__class__(Epoch(2, 2), number - 1), lambda: None
     )
     pair.run(0.5)
     admin.send("create-db d other")
-    assert pair.secondary.node.catalogue.by_name[b"d"].number == number
+    assert pair.secondary.node.core.catalogue.by_name[b"d"].number == number
     pair.following.stand_by(has_primary=True)
     mine = pair.secondary.tcp()
     assert mine.ask("use-db d other") == "ok \n"
@@ -264,7 +264,7 @@ def test_commands_that_wait_for_a_flush_fail_when_a_full_sync_replaces_the_log()
 
 def test_with_the_majority_concern_the_new_state_is_hidden_until_it_is_committed() -> None:
     pair = shared()
-    pair.secondary.node.pipeline.journal.require_majority(True)
+    pair.secondary.node.core.pipeline.journal.require_majority(True)
     pair.commits = False
     watcher, reader = client(pair, "s"), client(pair, "s")
     for key in "ab":
@@ -384,7 +384,7 @@ def test_a_restart_does_not_treat_the_full_sync_file_as_committed(pair: FullSync
     pair.commits = False
     without_snapshots(pair)
     assert restarted(pair, False)
-    assert pair.secondary.node.pipeline.journal.committed == 0
+    assert pair.secondary.node.core.pipeline.journal.committed == 0
     pair.run(60.0)
     assert not pair.secondary.storage.held
 
@@ -426,14 +426,14 @@ def test_the_first_snapshot_round_after_a_full_sync_includes_all_databases(
     without_snapshots(pair)
     pair.secondary.admin("snapshot false d")
     pair.run(1.0)
-    assert set(pair.secondary.storage.held) == set(pair.primary.node.catalogue.by_id)
+    assert set(pair.secondary.storage.held) == set(pair.primary.node.core.catalogue.by_id)
 
 
 def test_the_removal_of_an_obsolete_snapshot_is_retried_after_a_failure(pair: FullSyncPair) -> None:
     pair.following.commit(pair.secondary.oplog.last.index)
-    pair.secondary.node.snapshots.take_changed()
+    pair.secondary.node.core.snapshots.take_changed()
     pair.run(0.1)
-    mine = manifest_name(pair.secondary.node.catalogue.by_name[b"mine"].number)
+    mine = manifest_name(pair.secondary.node.core.catalogue.by_name[b"mine"].number)
     pair.on_placed = lambda: pair.files.failing.update(remove=errno.EIO)
     pair.connect()
     pair.run(1.0)
@@ -479,7 +479,7 @@ def test_a_database_that_is_dropped_during_the_snapshot_round_gets_no_snapshot(
     held.hold = True
     pair.run(1.0)
     assert (pair.placed, pair.saved) == (1, 0)
-    number = pair.primary.node.catalogue.by_name[b"e"].number
+    number = pair.primary.node.core.catalogue.by_name[b"e"].number
     pair.admin.send("drop-db e")
     pair.run(1.0)
     held.hold = False
@@ -497,13 +497,13 @@ def test_a_database_that_is_dropped_during_the_snapshot_round_gets_no_snapshot(
 def test_a_full_sync_removes_the_snapshots_of_the_old_state(pair: FullSyncPair) -> None:
     done: list[object] = []
     pair.following.commit(pair.secondary.oplog.last.index)
-    pair.secondary.node.snapshots.take_changed().addBoth(done.append)
+    pair.secondary.node.core.snapshots.take_changed().addBoth(done.append)
     pair.run(0.1)
     assert done == [None]
     assert len(pair.secondary.storage.held) == 3
     pair.connect()
     pair.run()
-    assert set(pair.secondary.storage.held) == set(pair.primary.node.catalogue.by_id)
+    assert set(pair.secondary.storage.held) == set(pair.primary.node.core.catalogue.by_id)
     assert not restarted(pair, True)
     assert pair.same_after_a_restart()
 
@@ -513,7 +513,7 @@ def test_the_installation_waits_for_snapshots_in_progress(pair: FullSyncPair) ->
     pair.secondary.storage.in_thread = held  # type: ignore[attr-defined]  # to be between
     pair.following.commit(pair.secondary.oplog.last.index)
     held.hold = True
-    pair.secondary.node.snapshots.take_changed()
+    pair.secondary.node.core.snapshots.take_changed()
     pair.run(0.1)
     pair.connect()
     pair.run(1.0)
@@ -530,7 +530,7 @@ def test_the_installation_waits_for_snapshots_in_progress(pair: FullSyncPair) ->
 
 def test_a_full_sync_cancels_snapshots_that_wait_for_a_commit(pair: FullSyncPair) -> None:
     done: list[object] = []
-    pair.secondary.node.snapshots.take_changed().addErrback(done.append)
+    pair.secondary.node.core.snapshots.take_changed().addErrback(done.append)
     pair.run(1.0)
     assert done == []
     pair.connect()
@@ -546,7 +546,7 @@ def test_a_cancelled_full_sync_is_not_installed(pair: FullSyncPair) -> None:
     pair.secondary.storage.in_thread = held  # type: ignore[attr-defined]  # to be between
     pair.following.commit(pair.secondary.oplog.last.index)
     held.hold = True
-    pair.secondary.node.snapshots.take_changed()
+    pair.secondary.node.core.snapshots.take_changed()
     pair.connect()
     pair.run(1.0)
     assert pair.receiver._installs

@@ -24,7 +24,7 @@ def test_a_member_killed_during_a_full_sync_can_still_help_to_replace_the_primar
     primary = nodes.form()
     nodes.ask(primary, "create-db d t", "use-db d t", "set k kept")
     node = nodes.nodes[2]
-    node.process.run(node.node.replica_set.full_sync)
+    node.process.run(node.core.replica_set.full_sync)
     while file not in node.disk.names():
         assert nodes.clock.seconds() < 10.0
         nodes.run(0.0001)
@@ -39,14 +39,14 @@ def test_a_full_sync_is_not_visible_after_a_restart_until_it_is_committed() -> N
     nodes = QuietSet(write_concern="majority")
     nodes.ask(nodes.form(), "create-db d t")
     node = nodes.nodes[2]
-    node.process.run(node.node.replica_set.full_sync)
+    node.process.run(node.core.replica_set.full_sync)
     while NAME not in node.disk.names():
         assert nodes.clock.seconds() < 10.0
         nodes.run(0.0001)
     for one in nodes.running():
         one.crash()
     nodes.start(2)
-    assert node.node.pipeline.journal.visible < node.oplog.base
+    assert node.core.pipeline.journal.visible < node.oplog.base
 
 
 def test_a_member_that_lost_its_log_creates_no_replica_set_while_the_others_are_down() -> None:
@@ -71,4 +71,4 @@ def test_a_member_that_lost_its_log_does_not_serve_if_it_is_started_alone() -> N
     world = World(random.Random(1), lambda address: None, "", bytes, execute)
     BullyReplicas(NodeConfig(), empty.node, identity, SimulatedFiles(), empty.clock, world).start()
     empty.clock.advance(5.0)
-    assert empty.node.replica_set.not_serving() == "no primary is known"
+    assert empty.node.core.replica_set.not_serving() == "no primary is known"

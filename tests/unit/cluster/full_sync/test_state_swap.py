@@ -76,8 +76,8 @@ def test_a_missing_or_differently_named_database_is_not_the_same() -> None:
 
 def copy_of(node: MemoryNode) -> StateLoader:
     """Return a loader that holds a complete copy of the state of a node."""
-    journal, databases = node.node.pipeline.journal, list(node.node.catalogue.by_id.values())
-    backup = Backup(node.node.catalogue, journal, databases, for_member=True)
+    journal, databases = node.core.pipeline.journal, list(node.core.catalogue.by_id.values())
+    backup = Backup(node.core.catalogue, journal, databases, for_member=True)
     ends = tuple((database.number, database.last_index) for database in databases)
     staged = StateLoader(SyncBegin(1, journal.oplog.last, journal.stamps.last, ends), Catalogue())
     while data := backup.read():
@@ -97,13 +97,13 @@ def test_a_surviving_database_keeps_its_object_and_its_watchers_are_notified() -
     watcher.ask("use-db d t")
     for key in ("same", "other", "gone"):
         watcher.ask(f"watch {key}")
-    catalogue = here.node.catalogue
+    catalogue = here.node.core.catalogue
     database = catalogue.by_name[b"d"]
     here.settle()
     coming = copy_of(there)
     here.oplog.replace(coming.begin.position, lambda: None)
     assert swap_of(here).run(coming) == 2
-    assert catalogue.by_name.keys() == there.node.catalogue.by_name.keys()
+    assert catalogue.by_name.keys() == there.node.core.catalogue.by_name.keys()
     assert b"lost" not in catalogue.by_name
     assert catalogue.by_name[b"d"] is catalogue.by_id[database.number] is database
     assert database.value(b"other") == b"2"

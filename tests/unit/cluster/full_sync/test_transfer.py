@@ -73,7 +73,7 @@ def test_a_new_node_receives_the_whole_state_and_then_follows_the_log(pair: Full
     pair.run()
     assert pair.same()
     assert pair.secondary.oplog.last == pair.primary.oplog.last
-    assert pair.secondary.node.stamps.last >= pair.primary.node.stamps.last
+    assert pair.secondary.node.core.stamps.last >= pair.primary.node.core.stamps.last
 
 
 def test_a_node_with_a_divergent_log_gets_the_state_of_the_primary(pair: FullSyncPair) -> None:
@@ -84,7 +84,7 @@ def test_a_node_with_a_divergent_log_gets_the_state_of_the_primary(pair: FullSyn
     assert whole(pair.secondary) == before
     pair.run()
     assert pair.same()
-    assert pair.secondary.node.counters.full_syncs == 1
+    assert pair.secondary.node.core.counters.full_syncs == 1
 
 
 @pytest.mark.parametrize("seed", seeds(9))
@@ -132,12 +132,12 @@ def test_a_full_sync_converges_despite_random_writes_and_disconnections(
 
 
 def test_a_full_sync_includes_the_staged_database_of_a_running_restore(pair: FullSyncPair) -> None:
-    pair.primary.node.state.decide(CREATE_DATABASE, None, b"$restoring r", b"newer t")
+    pair.primary.core.state.decide(CREATE_DATABASE, None, b"$restoring r", b"newer t")
     trim(pair.primary)
     pair.connect()
     pair.run()
     assert pair.same()
-    assert [one.name for one in pair.secondary.node.catalogue.staged()] == [b"$restoring r"]
+    assert [one.name for one in pair.secondary.node.core.catalogue.staged()] == [b"$restoring r"]
 
 
 # -- the connection ------------------------------------------------------------------------------
@@ -150,7 +150,7 @@ def test_a_full_sync_starts_again_after_a_disconnection(pair: FullSyncPair) -> N
     until(pair, lambda: len(pieces(pair)) >= 12)
     pair.disconnect()
     assert pair.sender.keep_after() is None
-    assert all(not one.scans for one in pair.primary.node.catalogue.by_id.values())
+    assert all(not one.scans for one in pair.primary.node.core.catalogue.by_id.values())
     pair.run(1.0)
     assert whole(pair.secondary) == before
     pair.connect()
@@ -226,7 +226,7 @@ def test_a_full_sync_that_the_primary_aborts_leaves_the_secondary_unchanged(
     pair.run()
     assert whole(pair.secondary) == before
     assert NAME not in pair.files.contents
-    assert all(not one.scans for one in pair.primary.node.catalogue.by_id.values())
+    assert all(not one.scans for one in pair.primary.node.core.catalogue.by_id.values())
     assert pair.sender.keep_after() is None
 
 
@@ -316,7 +316,7 @@ def test_a_secondary_gets_a_full_sync_if_the_entries_that_it_lacks_are_trimmed()
 def test_an_interrupted_full_sync_does_not_keep_the_log_from_being_trimmed(
     pair: FullSyncPair,
 ) -> None:
-    pair.primary.node.limits = dataclasses.replace(pair.primary.node.limits, replay=1 << 10)
+    pair.primary.core.limits = dataclasses.replace(pair.primary.core.limits, replay=1 << 10)
     pair.connect()
     until(pair, lambda: len(pieces(pair)) >= 12)
     pair.disconnect()

@@ -56,7 +56,7 @@ class Port:
             0.5,
             throttle,
         )
-        self.lines = TcpFactory(self.node.node.pipeline, self.node.policy, self.doors.accept)
+        self.lines = TcpFactory(self.node.core.pipeline, self.node.policy, self.doors.accept)
 
     def connected(self, connection: PeerProtocol) -> None:
         assert connection.peer is not None
@@ -74,7 +74,7 @@ class Port:
     @property
     def connections(self) -> int:
         """The number of client connections."""
-        return self.node.node.counters.connections
+        return self.node.core.counters.connections
 
 
 class Caller(Connection):

@@ -37,7 +37,7 @@ def test_backup_and_snapshot_commands_respond_within_three_election_timeouts(
         nodes.ask(2, "create-db other t")
         nodes.ask(2, "create-db third t")
         nodes.until(lambda: nodes.nodes[1].shared.peers.failed)
-    journal = nodes.nodes[1].node.journal
+    journal = nodes.nodes[1].node.core.journal
     assert journal.committed < journal.index
     request = Request(nodes.network, address_of(1), [login, command])
     nodes.run(3.0)

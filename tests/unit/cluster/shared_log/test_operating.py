@@ -29,7 +29,7 @@ def test_the_status_shows_lag_only_for_a_node_that_is_behind() -> None:
     nodes.engine.cut.add(3)
     for _ in range(12):
         nodes.ask(1, "use-db d t", "increment n")
-        lags = [replica.lag for replica in nodes.nodes[1].node.replica_set.view().replicas]
+        lags = [replica.lag for replica in nodes.nodes[1].node.core.replica_set.view().replicas]
         assert (lags[1] or 0) <= 1
     assert (lags[2] or 0) > 1
 
@@ -48,7 +48,7 @@ def test_each_replica_set_command_works_or_explains_its_refusal() -> None:
         nodes.until(nodes.is_formed)
         assert nodes.primaries() == [3 - primary]
     nodes.ask(3, "drop-db d")
-    assert not any(b"d" in one.node.catalogue.by_name for one in nodes.running())
+    assert not any(b"d" in one.node.core.catalogue.by_name for one in nodes.running())
 
 
 def start_with(nodes: EngineSet, place: int, **options: Any) -> None:
@@ -99,7 +99,7 @@ def test_readers_stay_ready_and_their_writes_wait_through_a_failover_of_the_engi
     for _ in range(8):
         writes.append(Request(nodes.network, address_of(3), ["use-db d t", "increment n"]))
         nodes.run(1.0)
-        assert [one.node.replica_set.not_serving() for one in nodes.running()] == [None] * 3
+        assert [one.node.core.replica_set.not_serving() for one in nodes.running()] == [None] * 3
     nodes.engine.is_away = False
     nodes.run(3.0)
     assert [write.responses[-1] for write in writes] == [OK] * 8
@@ -111,7 +111,7 @@ def test_a_reader_without_the_engine_is_not_ready_when_it_lacks_a_write() -> Non
     nodes.run(5.0)
     nodes.ask(1, "use-db d t", "set k v")
     nodes.run(1.2)
-    assert "the engine is not available" in str(nodes.nodes[3].node.replica_set.not_serving())
+    assert "the engine is not available" in str(nodes.nodes[3].node.core.replica_set.not_serving())
 
 
 def log_of_a_pause(nodes: EngineSet, seconds: float) -> str:

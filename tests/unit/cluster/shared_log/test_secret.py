@@ -49,7 +49,7 @@ def assert_refused(nodes: EngineSet, place: int, expelled: list[str]) -> None:
     nodes.run(40.0)
     assert ["another secret" in sentence for sentence in expelled] == [True]
     assert (node.oplog.last.index, epochs()) == before
-    assert node.node.replica_set.not_serving() is not None
+    assert node.core.replica_set.not_serving() is not None
 
 
 @pytest.mark.parametrize("replay", [None, 40_000], ids=["entries", "checkpoint"])
@@ -63,7 +63,7 @@ def test_a_node_with_another_secret_copies_nothing_and_never_claims(
     if is_down:
         nodes.nodes[1].crash()
     assert_refused(nodes, place, start(nodes, place, NEW))
-    assert b"d" not in nodes.nodes[place].node.catalogue.by_name
+    assert b"d" not in nodes.nodes[place].node.core.catalogue.by_name
 
 
 def test_a_node_that_starts_while_the_engine_is_unreachable_is_refused_later() -> None:

@@ -45,7 +45,7 @@ def begin(nodes: EngineSet, place: int, *commands: str) -> Request:
 
 def values(nodes: EngineSet, key: str) -> set[bytes | None]:
     """Return the distinct values that the running nodes hold for a key."""
-    found = [n.node.catalogue.by_name[b"d"].find(key.encode()) for n in nodes.running()]
+    found = [n.node.core.catalogue.by_name[b"d"].find(key.encode()) for n in nodes.running()]
     return {entry and entry[0] for entry in found}
 
 
@@ -65,7 +65,7 @@ def test_a_write_on_any_node_reaches_all_nodes() -> None:
     for place in nodes.places:
         write(nodes, place, "k", f"from {place}")
         assert values(nodes, "k") == {b"from %d" % place}
-    roles = [replica.role for replica in nodes.nodes[1].node.replica_set.view().replicas]
+    roles = [replica.role for replica in nodes.nodes[1].node.core.replica_set.view().replicas]
     assert roles == ["Primary", "Secoundary", "Reader"]
 
 
@@ -97,7 +97,7 @@ def test_lost_engine_requests_and_responses_duplicate_no_write() -> None:
     nodes.until(lambda: len(request.responses) == 33, 120)
     nodes.engine.loss = 0.0
     nodes.until(nodes.is_formed)
-    assert nodes.nodes[1].node.counters.engine_failures
+    assert nodes.nodes[1].node.core.counters.engine_failures
     assert values(nodes, "n") == {b"30"}
 
 
@@ -166,7 +166,7 @@ def test_a_reader_never_becomes_primary() -> None:
     nodes.nodes[1].crash()
     nodes.run(20.0)
     assert nodes.primaries() == []
-    assert nodes.nodes[2].node.replica_set.not_serving() == "no primary is known"
+    assert nodes.nodes[2].node.core.replica_set.not_serving() == "no primary is known"
 
 
 def test_a_deposed_primary_loses_only_unacknowledged_writes() -> None:
@@ -208,7 +208,7 @@ def test_an_orderly_stop_hands_over_at_once_and_needs_no_full_sync() -> None:
     nodes.start(1)
     nodes.until(nodes.is_formed)
     assert values(nodes, "n") == {b"200"}
-    assert nodes.nodes[1].node.counters.full_syncs == 0
+    assert nodes.nodes[1].node.core.counters.full_syncs == 0
 
 
 def test_nodes_that_cannot_reach_each_other_claim_only_a_limited_number_of_epochs() -> None:
@@ -232,7 +232,9 @@ def test_writes_time_out_during_an_engine_outage_and_succeed_after_it() -> None:
     assert [request.responses[-1][:5] for request in requests] == ["error"] * 3
     for place in nodes.places:
         assert "old" in nodes.ask(place, "use-db d t", "get k")[-1]
-        assert "engine is not available" in str(nodes.nodes[place].node.replica_set.not_serving())
+        assert "engine is not available" in str(
+            nodes.nodes[place].node.core.replica_set.not_serving()
+        )
     nodes.engine.is_away = False
     nodes.until(nodes.is_formed)
     write(nodes, 3, "k", "new")
@@ -275,7 +277,7 @@ def test_a_running_node_that_misses_trimmed_entries_syncs_from_the_primary() -> 
     del nodes.checkpoints.entries[min(nodes.checkpoints.entries)]
     nodes.engine.cut.clear()
     nodes.until(nodes.is_formed)
-    assert nodes.nodes[3].node.counters.full_syncs == 1
+    assert nodes.nodes[3].node.core.counters.full_syncs == 1
     assert values(nodes, "k0") == {b"v"}
 
 
@@ -294,7 +296,7 @@ def test_a_missing_or_damaged_entry_causes_a_full_sync_instead_of_being_skipped(
         del nodes.entries.entries[nodes.entries.last - 1]
     nodes.start(2)
     nodes.until(nodes.is_formed)
-    assert nodes.nodes[2].node.counters.full_syncs == 1
+    assert nodes.nodes[2].node.core.counters.full_syncs == 1
     assert values(nodes, "k") == {b"v"}
 
 
@@ -318,7 +320,7 @@ def test_nodes_keep_their_newer_data_when_the_engine_is_rolled_back() -> None:
     nodes.entries.forget(1)
     nodes.run(WRITE_SECONDS + 5.0)
     assert nodes.primaries() == []
-    assert "ends at entry" in str(nodes.nodes[2].node.replica_set.not_serving())
+    assert "ends at entry" in str(nodes.nodes[2].node.core.replica_set.not_serving())
     # An empty node cannot detect the rollback, and continues from the older state.
     nodes.replace(3)
     nodes.start(3)
@@ -353,7 +355,7 @@ def test_a_node_that_waits_for_a_full_sync_refuses_one_from_an_earlier_epoch() -
     nodes.nodes[1].crash()
     nodes.start(1)
     nodes.until(nodes.is_formed)
-    nodes.nodes[2].node.replica_set.full_sync()
+    nodes.nodes[2].node.core.replica_set.full_sync()
     nodes.replace(1)
     nodes.entries.forget(nodes.entries.last - before)
     nodes.start(1)
@@ -376,7 +378,7 @@ def test_a_node_with_the_data_directory_of_another_replica_set_does_not_join() -
     nodes.start(2)
     nodes.until(lambda: nodes.nodes[2].shared.peers.failed)
     assert "another replica set" in str(nodes.nodes[2].shared.peers.failed)
-    assert b"d" not in nodes.nodes[1].node.catalogue.by_name
+    assert b"d" not in nodes.nodes[1].node.core.catalogue.by_name
 
 
 def test_a_data_directory_cannot_move_between_an_engine_and_a_bully_replica_set() -> None:

@@ -190,7 +190,7 @@ def test_a_listing_returns_the_matching_keys_over_tcp_websocket_and_http(
     assert framed.ask(command) == [listed, "ok \n"]
     response = node.post(f"use-db d t; {command}; ping")
     assert response == f"empty;{listed};pong\n"
-    assert not node.node.catalogue.by_name[b"d"].key_index.followers
+    assert not node.core.catalogue.by_name[b"d"].key_index.followers
 
 
 def test_an_admin_sees_hidden_keys(node: MemoryNode) -> None:
@@ -301,7 +301,7 @@ def test_events_are_not_inserted_into_the_websocket_frame_of_a_listing(node: Mem
 
 
 def test_a_disconnection_cancels_the_listing_and_the_commands_behind_it(node: MemoryNode) -> None:
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     client = selected(node)
     client.protocol.dataReceived(b"keys\nset never 1\n")
     for _ in range(10):
@@ -325,7 +325,7 @@ def test_a_websocket_disconnection_cancels_the_listing(node: MemoryNode) -> None
         turn(node)
     client.close()
     node.settle()
-    assert not node.node.catalogue.by_name[b"d"].key_index.followers
+    assert not node.core.catalogue.by_name[b"d"].key_index.followers
     assert node.timers() == []
 
 

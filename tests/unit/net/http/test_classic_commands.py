@@ -24,7 +24,7 @@ def test_a_post_without_a_login_is_cut_short(node: MemoryNode, first: str) -> No
     parts = node.post(first + ";ping" * 5_000 + ";use-db d t;set k 1").split(";")
     assert parts[1:] == ["pong\n"] * (MAX_WITHOUT_LOGIN - 1) + [NO_LOGIN.decode()]
     assert node.post("use-db d t;get k") == "empty;value <Empty>\n"
-    assert node.node.counters.posts_cut_short == 1
+    assert node.core.counters.posts_cut_short == 1
 
 
 def test_a_post_at_the_limit_needs_no_login(node: MemoryNode) -> None:
@@ -54,7 +54,7 @@ def test_responses_that_are_released_together_are_built_in_several_turns(
     build_slice = ResponseBody.build_slice
 
     def build_slowly(response: ResponseBody) -> None:
-        deadlines.append(node.node.pipeline.scheduler.deadline)
+        deadlines.append(node.core.pipeline.scheduler.deadline)
         node.clock.now += 2 * Limits().turn_seconds
         build_slice(response)
 

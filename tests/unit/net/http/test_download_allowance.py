@@ -151,19 +151,19 @@ def test_a_burst_of_images_on_a_busy_node_does_not_take_the_last_connections(
     gallery: Gallery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nuntwist.net.connection_slots.FEW_CONNECTIONS", 2)
-    scheduler = gallery.node.node.pipeline.scheduler
+    scheduler = gallery.node.core.pipeline.scheduler
     monkeypatch.setattr(scheduler, "run_now", lambda *_: False)
     monkeypatch.setattr(scheduler, "submit", lambda *_: None)
     for _ in range(CONNECTIONS + 2 * SPARE):
         gallery.get()
     assert gallery.get("/").status == 200
-    assert gallery.node.node.counters.evicted == 0
+    assert gallery.node.core.counters.evicted == 0
 
 
 def test_a_request_in_a_spare_slot_does_not_wait_for_the_scheduler(
     gallery: Gallery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    scheduler = gallery.node.node.pipeline.scheduler
+    scheduler = gallery.node.core.pipeline.scheduler
     monkeypatch.setattr(scheduler, "run_now", lambda *_: False)
     monkeypatch.setattr(scheduler, "submit", lambda *_: None)
     for _ in range(CONNECTIONS):

@@ -31,7 +31,7 @@ REQUESTS = {
 
 def statuses(node: MemoryNode, *packets: bytes, is_queued: bool = False) -> list[bytes]:
     connection = Connection(node, node.site)
-    scheduler = node.node.pipeline.scheduler
+    scheduler = node.core.pipeline.scheduler
     if is_queued:
         scheduler.submit(scheduler.accounts.of("10.0.0.1"), lambda: None)
     for packet in packets:

@@ -45,7 +45,7 @@ def send(node: MemoryNode, request: bytes) -> Connection:
 
 
 def delay_logins(node: MemoryNode) -> None:
-    for _ in range(node.node.pipeline.limits.failed_logins + 2):
+    for _ in range(node.core.pipeline.limits.failed_logins + 2):
         send(node, WRONG_LOGIN % (b"", b"")).close()
 
 

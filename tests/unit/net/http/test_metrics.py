@@ -54,9 +54,9 @@ def figures_of(node: MemoryNode) -> Figures:
 
 def figures_in_set(node: SimulatedNode) -> Figures:
     policy, lines = node._policy, node._lines
-    frames = WebSocketFactory(node.node.pipeline, policy, node.process)
+    frames = WebSocketFactory(node.core.pipeline, policy, node.process)
     return read(
-        Monitoring(lambda: node.node.replica_set, node.node.catalogue, lines, frames).text()
+        Monitoring(lambda: node.core.replica_set, node.core.catalogue, lines, frames).text()
     )
 
 
@@ -138,8 +138,8 @@ def test_metrics_track_commands_connections_and_watches() -> None:
 
 def test_the_latency_of_reads_and_of_writes_is_one_metric_with_a_label() -> None:
     node = MemoryNode()
-    node.node.counters.read_latency.observe(0.001, 5)
-    node.node.counters.write_latency.observe(0.03, 2)
+    node.core.counters.read_latency.observe(0.001, 5)
+    node.core.counters.write_latency.observe(0.03, 2)
     figures = figures_of(node)
     name = "nuntwist_command_latency_seconds"
     assert figures[f'{name}_bucket{{kind="read",le="0.025"}}'] == 5
@@ -165,7 +165,7 @@ def test_a_snapshot_updates_its_count_and_timestamp() -> None:
     admin.send("snapshot false d")
     figures = figures_of(node)
     assert figures["nuntwist_snapshots_total"] == 1
-    assert figures[last] == pytest.approx(node.node.clock.wall(), abs=1.0)
+    assert figures[last] == pytest.approx(node.core.clock.wall(), abs=1.0)
     assert figures["nuntwist_snapshot_failures_total"] == 0
 
 
@@ -198,7 +198,7 @@ def test_a_client_that_does_not_read_raises_the_pending_output_metric() -> None:
     watcher, writer = node.tcp(), node.tcp()
     watcher.send("use-db d t\nwatch k")
     writer.send("use-db d t")
-    node.node.pipeline.session_manager.set_paused(watcher.protocol.session, True)
+    node.core.pipeline.session_manager.set_paused(watcher.protocol.session, True)
     writer.send("set k " + "x" * 1000)
     assert 1000 < figures_of(node)["nuntwist_output_pending_bytes"] < 3000
 

@@ -24,7 +24,7 @@ PROXY = PolicySettings(proxies=("127.0.0.1",))
 def not_ready(node: Any) -> str | None:
     """Return the reason why a replica set member is not ready, or None if it is ready."""
     front = MemoryNode()
-    front.monitoring.replica_set = lambda: node.node.replica_set
+    front.monitoring.replica_set = lambda: node.core.replica_set
     status, _, text = ask(front, "/readyz")
     return None if status == 200 else text.removeprefix("not ready: ").strip()
 
@@ -71,7 +71,7 @@ def test_a_node_of_a_replica_set_names_itself_in_logins_and_readiness_checks() -
     page = node.page("board")
     assert "node" not in page.call("login", database="board", token="tok")
     assert "nuntwist-node" not in ask(node, "/readyz")[1]
-    node.node.info.public_id = node.monitoring.public_id = "a1"
+    node.core.info.public_id = node.monitoring.public_id = "a1"
     assert page.call("login", database="board", token="tok")["node"] == "a1"
     _, headers, _ = ask(node, "/readyz", method="HEAD")
     assert headers["nuntwist-node"] == "a1"
@@ -153,7 +153,7 @@ def test_metrics_are_refused_to_a_proxy_that_adds_no_header() -> None:
 
 def test_a_dedicated_metrics_port_serves_any_address_and_runs_no_commands() -> None:
     node = MemoryNode()
-    site = HttpSite(node.monitoring, node.policy, node.clock, 0, node.node.pipeline)
+    site = HttpSite(node.monitoring, node.policy, node.clock, 0, node.core.pipeline)
     for path in ("/metrics", "/healthz", "/readyz"):
         assert ask(node, path, THERE, site=site, host="db.example.com")[0] == 200
     assert ask(node, "/", THERE, site=site)[0] == 404
@@ -170,7 +170,7 @@ def test_monitoring_paths_run_no_commands(path: str) -> None:
     assert head.startswith(b"HTTP/1.1 405 ")
     assert b"\r\nallow: get, head\r\n" in head.lower()
     assert b"POST commands to /" in response
-    assert b"d" not in node.node.catalogue.by_name
+    assert b"d" not in node.core.catalogue.by_name
 
 
 def test_monitoring_requests_are_not_counted_as_clients() -> None:
@@ -178,13 +178,13 @@ def test_monitoring_requests_are_not_counted_as_clients() -> None:
     for path in ("/metrics", "/healthz", "/readyz"):
         ask(node, path)
         ask(node, path, THERE)
-    counters = node.node.counters
+    counters = node.core.counters
     assert (counters.connections, counters.failed_logins, counters.commands) == (0, 0, {})
 
 
 def test_a_node_that_stops_is_not_ready() -> None:
     node = MemoryNode()
-    node.node.replica_set.impose(UnavailableReason("this node is stopping"))
+    node.core.replica_set.impose(UnavailableReason("this node is stopping"))
     assert ask(node, "/readyz")[::2] == (503, "not ready: this node is stopping\n")
     assert ask(node, "/readyz", method="HEAD")[0] == 503
     assert ask(node, "/healthz")[0] == 200
@@ -217,9 +217,9 @@ def test_a_node_is_not_ready_before_it_has_a_full_sync(monkeypatch: pytest.Monke
     set_.ask(primary, "create-db d t", "use-db d t", *values)
     for place in (1, 2):
         node = set_.nodes[place].node
-        node.snapshots.take_changed()
+        node.core.snapshots.take_changed()
         set_.run(1.0)
-        node.pipeline.journal.log.trim(node.snapshots.trimmable_index(), 0)
+        node.core.pipeline.journal.log.trim(node.core.snapshots.trimmable_index(), 0)
         set_.run(1.0)
         set_.network.delays[place, 3] = (0.1, 0.2)
     set_.start(3)

@@ -172,10 +172,10 @@ def test_methods_that_are_not_writes_have_no_post_route(api: Api, method: str) -
 
 @pytest.mark.parametrize("params", [{"once": 1}, {"ephemeral": True}])
 def test_options_that_need_a_session_are_refused(api: Api, params: dict[str, Any]) -> None:
-    before = api.node.node.oplog.last
+    before = api.node.core.oplog.last
     status, problem = post(api, "set", key="k", value=1, **params)
     assert (status, "needs a session" in problem["detail"]) == (400, True)
-    assert api.node.node.oplog.last == before
+    assert api.node.core.oplog.last == before
 
 
 @implementer(ICommandProvider)
@@ -210,9 +210,9 @@ def test_credentials_are_accepted_as_bearer_basic_or_query_parameters(api: Api) 
 
 @pytest.mark.parametrize("body", ["", "{", '1,"ttl_ms":5', "1 2", '"\\ud800"', "[" * 100_000])
 def test_a_body_that_is_not_one_json_value_is_refused(api: Api, body: str) -> None:
-    before = api.node.node.oplog.last
+    before = api.node.core.oplog.last
     assert api("PUT", "keys/k", body)[0] == 400
-    assert api.node.node.oplog.last == before
+    assert api.node.core.oplog.last == before
 
 
 @pytest.mark.parametrize(
@@ -234,7 +234,7 @@ def test_a_bad_request_gets_its_status_and_leaves_no_session(
     api: Api, method: str, path: str, status: int
 ) -> None:
     assert api(method, path)[0] == status
-    assert api.node.node.counters.connections == 0
+    assert api.node.core.counters.connections == 0
 
 
 def test_an_event_stream_sends_state_then_changes_and_resumes_by_event_id(api: Api) -> None:
@@ -267,7 +267,7 @@ def test_an_event_stream_sends_state_then_changes_and_resumes_by_event_id(api: A
     assert '"cards/1"' not in again[0]["data"]
     api.node.site.resource.rest.finish_all()
     api.node.settle()
-    assert api.node.node.counters.connections == 0
+    assert api.node.core.counters.connections == 0
 
 
 def test_events_need_a_login(api: Api) -> None:
@@ -323,7 +323,7 @@ def test_a_stream_ends_with_its_watch(node: MemoryNode, command: str) -> None:
     stream = stream_of(node)
     node.admin("use-db board tok", command).close()
     assert b"event: ended\n" in stream.taken()
-    assert (stream.closed, node.node.counters.connections) == (True, 0)
+    assert (stream.closed, node.core.counters.connections) == (True, 0)
 
 
 @pytest.mark.parametrize("version", [b"1.0", b"1.1"])
@@ -336,7 +336,7 @@ def test_a_slow_stream_still_receives_the_ended_event(api: Api, version: bytes) 
     _, _, last = stream.taken().partition(b"event: ended\n")
     assert b'"reason":"rights"' in last
     assert last.endswith(b"retry: 2000\n\n" + b"\r\n0\r\n\r\n" * (version == b"1.1"))
-    assert api.node.node.counters.connections == 0
+    assert api.node.core.counters.connections == 0
 
 
 def test_each_event_is_a_chunk(api: Api) -> None:
@@ -367,7 +367,7 @@ def test_a_stream_that_falls_behind_is_closed(api: Api, monkeypatch: pytest.Monk
     for number in range(3):
         assert not stream.closed
         api("PUT", f"keys/k{number}", "1")
-    assert (stream.transport.aborted, api.node.node.counters.connections) == (True, 0)
+    assert (stream.transport.aborted, api.node.core.counters.connections) == (True, 0)
 
 
 def test_requests_and_streams_leave_no_reference_cycle(api: Api) -> None:

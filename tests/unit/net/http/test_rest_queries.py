@@ -102,7 +102,7 @@ def test_a_wrong_parameter_is_named(node: MemoryNode, route: str, query: str, na
     status, problem = ask(node, "GET", f"{route}&{query}")
     assert (status, problem["kind"]) == (400, "invalid")
     assert re.search(rf"\b{name}\b", problem["detail"])
-    assert node.node.counters.connections == 0
+    assert node.core.counters.connections == 0
 
 
 @pytest.mark.parametrize(
@@ -123,10 +123,10 @@ def test_a_wrong_parameter_is_named(node: MemoryNode, route: str, query: str, na
 def test_a_parameter_that_the_route_does_not_accept_is_refused(
     node: MemoryNode, verb: str, path: str, name: str
 ) -> None:
-    before = node.node.oplog.last
+    before = node.core.oplog.last
     status, problem = ask(node, verb, path)
     assert (status, problem["kind"], f"`{name}`" in problem["detail"]) == (400, "invalid", True)
-    assert node.node.oplog.last == before
+    assert node.core.oplog.last == before
 
 
 def test_removal_by_pattern_removes_all_matching_keys(node: MemoryNode) -> None:

@@ -257,7 +257,7 @@ def test_a_response_over_the_output_limit_is_refused_and_ends_the_request() -> N
     assert text == b"the response has over 20000 bytes: ask for less at once\n"
     assert other.received().endswith("changed-version $connections 4 1\n")
     assert node.post("use-db d t; get done") == "empty;value <Empty>\n"
-    assert node.node.counters.connections == 1
+    assert node.core.counters.connections == 1
     connection.deliver(post_bytes(b"ping"))
     assert connection.taken().endswith(b"\r\n\r\npong\n")
 
@@ -269,7 +269,7 @@ def test_a_listing_over_the_output_limit_is_aborted() -> None:
     writer.send("\n".join(f"set key-number-{number} 1" for number in range(5_000)))
     head, _ = node.request(b"POST", "use-db d t; keys")
     assert head.startswith(b"HTTP/1.1 413 ")
-    assert not node.node.catalogue.by_name[b"d"].key_index.followers
+    assert not node.core.catalogue.by_name[b"d"].key_index.followers
 
 
 # -- methods other than POST --
@@ -329,7 +329,7 @@ def test_the_connections_key_decreases_when_the_request_ends(node: MemoryNode) -
         "changed-version $connections 1 2",
         "changed-version $connections 2 1",
     ]
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     assert set(database.watchers) == {b"$connections"}
     assert len(database.sessions) == 1
 
@@ -375,8 +375,8 @@ def test_a_write_completes_after_its_client_disconnects() -> None:
     oplog.flush()
     node.settle()
     assert other.ask("get k") == "value 1\nok \n"
-    assert node.node.counters.connections == 1
-    assert set(node.node.catalogue.by_name[b"d"].watchers) == {b"$connections"}
+    assert node.core.counters.connections == 1
+    assert set(node.core.catalogue.by_name[b"d"].watchers) == {b"$connections"}
 
 
 def test_a_disconnect_in_the_middle_of_a_body_runs_no_command(node: MemoryNode) -> None:
@@ -384,7 +384,7 @@ def test_a_disconnect_in_the_middle_of_a_body_runs_no_command(node: MemoryNode) 
     connection.deliver(post_bytes(b"use-db d t; set k 1")[:-3])
     connection.close()
     assert node.post("use-db d t; get k") == "empty;value <Empty>\n"
-    assert node.node.counters.connections == 0
+    assert node.core.counters.connections == 0
 
 
 @pytest.mark.parametrize(("digits", "status"), [(21, b"413 "), (5_000, b"400 ")])

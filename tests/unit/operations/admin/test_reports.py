@@ -42,13 +42,13 @@ def test_databases_counts_the_keys_that_a_client_sees(site: Site) -> None:
     listed = site.admin.call("databases")["databases"]
     assert [tuple(one.values()) for one in listed] == [
         ("a", "arbiter", 0, 0, False, False),
-        ("d", "none", 2, len(site.node.node.catalogue.by_name[b"d"].sessions), True, False),
+        ("d", "none", 2, len(site.node.core.catalogue.by_name[b"d"].sessions), True, False),
     ]
 
 
 def test_databases_counts_keys_that_are_not_sorted_yet(site: Site) -> None:
     site.set({"x": 1})
-    site.node.node.catalogue.by_name[b"d"].key_index.discard()
+    site.node.core.catalogue.by_name[b"d"].key_index.discard()
     assert site.admin.call("databases")["databases"][0]["keys"] == 1
 
 
@@ -86,7 +86,7 @@ def test_sessions_can_be_paged_through_with_a_cursor(site: Site) -> None:
         pages.append(site.admin.call("sessions", limit=3, after=pages[-1]["next"]))
     ids = [one["id"] for page in pages for one in page["sessions"]]
     assert ids == sorted(set(ids))
-    assert len(ids) == pages[0]["total"] == site.node.node.counters.connections
+    assert len(ids) == pages[0]["total"] == site.node.core.counters.connections
     assert len(pages[0]["sessions"]) == 3
     assert kind(site.admin.call("sessions", limit=201)) == "invalid"
 
@@ -264,7 +264,7 @@ def test_a_refusal_by_the_rules_is_not_attributed_to_a_plugin(site: Site) -> Non
 
 def sample(node: MemoryNode) -> None:
     node.clock.advance(figures.SAMPLE_SECONDS)
-    node.node.sampler.sample()
+    node.core.sampler.sample()
 
 
 def test_figures_are_rates_over_the_time_of_a_sample(site: Site) -> None:
@@ -287,8 +287,8 @@ def test_figures_are_rates_over_the_time_of_a_sample(site: Site) -> None:
 
 def test_figures_show_the_latency_of_each_sample_and_forget_old_ones() -> None:
     node = MemoryNode()
-    node.node.counters.read_latency.observe(0.001, 90)
-    node.node.counters.write_latency.observe(0.04, 10)
+    node.core.counters.read_latency.observe(0.001, 90)
+    node.core.counters.write_latency.observe(0.04, 10)
     sample(node)
     admin = node.page("$admin", PASSWORD, user=USER)
     (first,) = admin.call("figures")["samples"]

@@ -203,7 +203,7 @@ def test_shutdown_keeps_the_close_reason_of_a_signed_out_client(node: MemoryNode
     node.frames.finish_all()
     assert ana.received_frames() == []
     ana.protocol.session.input.unblock(Reason.CALL)
-    node.node.pipeline._resume(ana.protocol.session)
+    node.core.pipeline._resume(ana.protocol.session)
     assert ana.received_frames() == [(8, b"\x03\xf0signed out")]
 
 
@@ -213,7 +213,7 @@ def test_a_dropped_user_is_disconnected_and_loses_its_watches(node: MemoryNode) 
     assert ana.ask("watch bean") == "ok \n"
     assert change(node, "drop-user ana") == "ok \n"
     assert ana.transport.disconnecting or ana.transport.disconnected
-    assert node.node.counters.signed_out == 1
+    assert node.core.counters.signed_out == 1
     assert change(node, "list-users") == "users-list ,bob\nok \n"
     assert change(node, "get-permissions ana") == "permissions <Empty>\nok \n"
     assert node.tcp().ask("use-db d ana secret") == "error Invalid token \n"
@@ -280,7 +280,7 @@ def test_set_token_keeps_or_closes_existing_sessions_as_requested(
     assert using_admin(node, who, f"set-token close {who}third") == "ok \n"
     for gone in (client, later):
         assert gone.transport.disconnecting or gone.transport.disconnected
-    assert node.node.counters.signed_out == 2
+    assert node.core.counters.signed_out == 2
     assert using(node, who + "third").ask("get bean") == "value 1\nok \n"
     assert other.ask("keys bean") == "keys \nok \n"
 
@@ -298,7 +298,7 @@ def using_admin(node: MemoryNode, who: str, command: str) -> str:
 
 def test_set_token_is_refused_for_the_admin_database(node: MemoryNode) -> None:
     admin = node.admin()
-    admin.ask(f"use-db $admin {node.node.info.password.decode()}")
+    admin.ask(f"use-db $admin {node.core.info.password.decode()}")
     assert admin.ask("set-token keep x") == (
         "error the token of $admin is the admin password: configure it \n"
     )
@@ -315,7 +315,7 @@ def test_a_watch_ends_at_once_when_its_permission_is_revoked(node: MemoryNode) -
     assert change(node, "set-permissions ana r a*") == "ok \n"
     assert ana.received() == ["unwatched bean\n"]
     assert everybody.received() == bob.received() == []
-    assert node.node.counters.watches_taken == 1
+    assert node.core.counters.watches_taken == 1
     change(node, "set bean 2", "set apple 2")
     assert ana.received() == ["changed apple 2\n", "changed-version apple 1 2\n"]
     assert len(everybody.received()) == 4

@@ -68,7 +68,7 @@ def run(site: Site, caller: str | None, *writes: Any) -> Any:
 
 
 def state_of(site: Site) -> list[Any]:
-    database = site.node.node.catalogue.by_name[b"d"]
+    database = site.node.core.catalogue.by_name[b"d"]
     lifetimes = [database.lifetimes.of(database.find(key.encode())) for key in KEYS]
     return [*map(site.value, KEYS), *(lifetime and lifetime.expires for lifetime in lifetimes)]
 

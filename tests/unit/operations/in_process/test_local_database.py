@@ -45,12 +45,12 @@ def test_requests_run_in_order_on_any_member(on_primary: bool) -> None:
     filtered = result(clock, db.request("get", pattern="*", where={"absent": 1}))["entries"]
     assert filtered == []
     assert [(one["key"], one["value"]) for one in listed] == [("n", 3), ("t", "1")]
-    assert node.node.pipeline.session_manager.own == {}
+    assert node.core.pipeline.session_manager.own == {}
 
 
 def test_wrong_requests_fail_with_their_kind() -> None:
     node = node_with()
-    db, clock, index = node.database("d"), node.clock, node.node.journal.index
+    db, clock, index = node.database("d"), node.clock, node.core.journal.index
     assert kind_of(clock, node.database("e").get("a")) == "not_found"
     assert kind_of(clock, node.database("e").create("two words")) == "invalid"
     assert kind_of(clock, db.set("a b", 1)) == "invalid"
@@ -61,7 +61,7 @@ def test_wrong_requests_fail_with_their_kind() -> None:
     assert kind_of(clock, db.request("watch", patterns=["*"])) == "invalid"
     with pytest.raises(TypeError):
         result(clock, db.set("a", object()))
-    assert node.node.journal.index == index
+    assert node.core.journal.index == index
 
 
 def test_the_local_database_supports_the_calls_of_the_python_client() -> None:
@@ -130,9 +130,9 @@ def test_a_pending_write_fails_if_its_database_is_dropped() -> None:
     node = node_with()
     admin, write = node.admin(), node.database("d").set("a", 1)
     admin.protocol.dataReceived(b"drop-db d\n")
-    index = node.node.journal.index
+    index = node.core.journal.index
     assert kind_of(node.clock, write) == "not_found"
-    assert node.node.journal.index == index
+    assert node.core.journal.index == index
 
 
 def test_the_number_of_pending_requests_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -144,7 +144,7 @@ def test_the_number_of_pending_requests_is_limited(monkeypatch: pytest.MonkeyPat
     assert kind_of(node.clock, third) == "rate_limited"
     with pytest.raises(CancelledError):
         result(node.clock, second)
-    assert node.node.pipeline.session_manager.own == {}
+    assert node.core.pipeline.session_manager.own == {}
     assert result(node.clock, db.increment("n")) == 3
 
 
@@ -157,7 +157,7 @@ def test_requests_fail_when_the_node_is_not_started_isolated_or_stopped() -> Non
     nodes.run(5)
     assert kind_of(nodes.clock, node.database("d").set("a", 1), 20) == "unavailable"
     waiting = node.database("d").set("a", 1)
-    node.node.stop()
+    node.core.stop()
     assert waiting.called
     assert kind_of(nodes.clock, waiting) == "outcome_unknown"
     assert kind_of(nodes.clock, node.database("d").get("a")) == "unavailable"

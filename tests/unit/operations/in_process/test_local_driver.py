@@ -141,7 +141,7 @@ def test_writes_count_towards_the_growth_limit_of_the_paying_address(rig: Rig) -
 def test_writes_with_a_charged_address_cannot_use_the_memory_reserved_from_visitors(
     rig: Rig,
 ) -> None:
-    memory = rig.node.node.catalogue.memory
+    memory = rig.node.core.catalogue.memory
     memory.reserved = memory.room
     with pytest.raises(client.TooLarge, match="memory"):
         rig.run(rig.database(charged_address="10.0.0.1").set, "k", 1)

@@ -21,7 +21,7 @@ def test_a_listener_gets_the_state_then_each_change_and_is_not_a_connection() ->
     node.clock.advance(0.5)
     assert listener.taken() == [({"a1": 1}, [], True)]
     assert line.ask("get $connections") == "value 1\nok \n"
-    assert node.node.counters.connections == 1
+    assert node.core.counters.connections == 1
     page = node.page("d")
     page.call(
         "transaction", operations=[{"key": "a2", "value": None}, {"op": "remove", "key": "a1"}]
@@ -51,7 +51,7 @@ def test_a_slow_listener_gets_only_the_latest_values(
     for command in ("set a1 1", "set a1 2", "set a2 1", "set a3 1", "remove a2"):
         assert line.ask(command) == "ok \n"
     assert listener.taken() == [EMPTY]
-    assert node.node.counters.watchers_closed == (most_keys == 2)
+    assert node.core.counters.watchers_closed == (most_keys == 2)
     listener.then = lambda: None
     busy.callback(None)
     node.clock.advance(0.5)
@@ -65,7 +65,7 @@ def test_a_listener_that_raises_is_retried_with_backoff_and_fails_no_write() -> 
         assert node.admin("use-db d tok").ask("set a 1") == "ok \n"
         node.clock.advance(10)
     # The listener fails four times: at first, and on the retries after 1, 2 and 4 seconds.
-    assert node.node.counters.plugin_errors == 4
+    assert node.core.counters.plugin_errors == 4
     errors = [event for event in events if event["log_level"].name != "debug"]
     assert [event["name"] for event in errors if "log_failure" in event] == ["listener"]
     listener.then = lambda: None
@@ -80,7 +80,7 @@ def test_a_success_resets_the_backoff() -> None:
         with capturedLogs():
             node.admin("use-db d tok", f"set a {number}")
             node.clock.advance(10)
-        assert node.node.counters.plugin_errors == 4 * number
+        assert node.core.counters.plugin_errors == 4 * number
         listener.then = lambda: None
         node.clock.advance(60)
 
@@ -114,17 +114,17 @@ def test_a_restored_or_recreated_database_is_a_reset() -> None:
     node.admin("create-db d tok", "use-db d tok", "set a3 3")
     node.clock.advance(0.5)
     assert listener.taken() == [({"a3": 3}, [], True)]
-    assert node.node.counters.plugin_errors == 0
+    assert node.core.counters.plugin_errors == 0
 
 
 def test_stopping_the_node_cancels_a_running_listener() -> None:
     cancelled: list[object] = []
     node = node_with(listener := Listener(then=lambda: Deferred(cancelled.append)))
-    node.node.stop()
+    node.core.stop()
     node.admin("use-db d tok", "set a 1")
     node.clock.advance(5)
     assert (len(cancelled), listener.taken()) == (1, [EMPTY])
-    assert (node.node.pipeline.session_manager.own, node.node.counters.plugin_errors) == ({}, 0)
+    assert (node.core.pipeline.session_manager.own, node.core.counters.plugin_errors) == ({}, 0)
 
 
 def test_a_listener_never_sees_a_write_that_a_failover_rolls_back() -> None:
@@ -140,7 +140,7 @@ def test_a_listener_never_sees_a_write_that_a_failover_rolls_back() -> None:
     result(nodes.clock, nodes.nodes[other].database("d").set("a2", 2), 1)
     nodes.heal()
     nodes.run(10)
-    assert nodes.nodes[old].node.counters.full_syncs == 1
+    assert nodes.nodes[old].node.core.counters.full_syncs == 1
     assert listeners[old].taken() == [({"a1": 1, "a2": 2}, [], True)]
     assert listeners[other].taken() == [({"a2": 2}, [], False)]
 
@@ -160,7 +160,7 @@ def test_a_primary_only_listener_resumes_on_the_new_primary_from_its_position() 
     nodes.run(10)
     notifications = {me: one.taken() for me, one in listeners.items() if one.notifications}
     assert notifications == {nodes.primary(): [({"a2": 2}, [], False)]}
-    assert (len(cancelled), nodes.nodes[old].node.counters.plugin_errors) == (1, 0)
+    assert (len(cancelled), nodes.nodes[old].node.core.counters.plugin_errors) == (1, 0)
 
 
 def test_a_listener_that_hangs_is_logged_counted_and_shown_in_the_status() -> None:
@@ -170,7 +170,7 @@ def test_a_listener_that_hangs_is_logged_counted_and_shown_in_the_status() -> No
         node.clock.advance(100)
     problem = "changed() of the plugin listener has not completed"
     assert [problem in event["problem"] for event in events] == [True]
-    assert node.node.counters.plugin_errors == 1
+    assert node.core.counters.plugin_errors == 1
     assert problem in node.admin().ask("cluster-state json")
     hanging.callback(None)
     assert problem not in node.admin().ask("cluster-state json")

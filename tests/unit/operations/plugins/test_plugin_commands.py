@@ -255,11 +255,11 @@ def test_a_command_that_fails_changes_nothing(end: Any, right: Any, kind: str) -
         return end(context)
 
     node = node_with(Commands(Command("try", run, right, "")), Validator())
-    page, index = node.page("d"), node.node.journal.index
+    page, index = node.page("d"), node.core.journal.index
     with capturedLogs() as events:
         assert [page.call("try", key="a")["data"]["kind"] for _ in range(2)] == [kind, kind]
-    assert node.node.journal.index == index
-    assert node.node.counters.plugin_errors == 2 * (kind == "internal")
+    assert node.core.journal.index == index
+    assert node.core.counters.plugin_errors == 2 * (kind == "internal")
     levels = [event["log_level"].name for event in events if "log_failure" in event]
     assert levels == (["error", "debug"] if kind == "internal" else [])
     assert node.admin("use-db d tok").ask("try a").count("\n") == 1

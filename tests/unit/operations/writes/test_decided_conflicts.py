@@ -20,7 +20,7 @@ def short_retention(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def removing(node: Any, clock: Any) -> DecidedConflicts:
     """Start the service that removes a node's resolved conflicts."""
-    decided = DecidedConflicts(node.writer, node.node_state, node.catalogue, clock)
+    decided = DecidedConflicts(node.core.writer, node.core.node_state, node.core.catalogue, clock)
     decided.startService()
     return decided
 
@@ -64,7 +64,7 @@ def test_many_resolved_conflicts_are_removed_in_batches(monkeypatch: pytest.Monk
     left = []
     for _ in range(2):
         node.clock.advance(1.0)
-        left.append(len(node.node.catalogue.by_name[b"d"].resolved))
+        left.append(len(node.core.catalogue.by_name[b"d"].resolved))
     assert left == [1, 0]
 
 
@@ -77,7 +77,7 @@ def test_the_check_stops_at_the_first_recent_conflict(monkeypatch: pytest.Monkey
         client.ask(f"set k{number} 1\nset-safe k{number} -5 a")
         decide(arbiter)
         node.clock.advance(100.0)
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     recent = list(database.resolved)[1:]
     # Simulate a restart: a snapshot loads the keys in any order, and they are sorted afterwards.
     database.resolved = dict.fromkeys(reversed(database.resolved))
@@ -107,7 +107,7 @@ def test_the_removal_of_resolved_conflicts_reaches_all_replicas(
     nodes.run(0.1)
     decide(arbiter)
     nodes.run(0.1)
-    databases = [node.node.catalogue.by_name[b"d"] for node in nodes.nodes.values()]
+    databases = [node.core.catalogue.by_name[b"d"] for node in nodes.nodes.values()]
     assert [len(database.resolved) for database in databases] == [1, 1, 1]
     nodes.run(7.0)
     assert [len(database.resolved) for database in databases] == [0, 0, 0]

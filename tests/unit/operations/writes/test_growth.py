@@ -83,7 +83,7 @@ def test_rest_is_limited_but_a_back_end_is_not(nodes: Deployment) -> None:
 
 def test_the_overhead_of_keys_counts(nodes: Deployment) -> None:
     ann = Visitor(nodes)
-    memory = nodes.primary.node.catalogue.by_name[b"d"].usage
+    memory = nodes.primary.node.core.catalogue.by_name[b"d"].usage
     before = memory.keys
     for number in range(40):
         ann.set(f"open/{number}", "x")
@@ -100,7 +100,7 @@ def test_a_refusal_is_reported_and_says_how_long_to_wait(nodes: Deployment) -> N
     (line,) = map(formatEvent, events)
     assert "10.0.0.1" in line
     assert '[auth] growth = "10000/minute"' in line
-    assert nodes.primary.node.pipeline.counters.growth_refusals == 2
+    assert nodes.primary.node.core.pipeline.counters.growth_refusals == 2
     # The error must not have the ``retry`` flag. That flag makes a client pause all its queued
     # writes, including the removals that would make room.
     assert not error.get("retry")
@@ -140,7 +140,7 @@ def test_a_removed_or_expired_key_refunds_all_its_bytes(nodes: Deployment, end: 
         nodes.call(nodes.admin, "remove", key="open/1")
     else:
         ann.page.close()
-        nodes.wait(nodes.node.node.limits.presence_grace + 3)
+        nodes.wait(nodes.node.core.limits.presence_grace + 3)
     assert ben.set("open/2", "x" * 9_700) == "ok"
 
 
@@ -190,7 +190,7 @@ def test_removed_counters_of_a_linked_database_stay_charged(is_set_first: bool) 
     main.set_rules('auth.anonymous = "1/hour"' + RULES.replace("publish", 'rate = "999/day"\nread'))
     page = page_at(main.node, "10.0.0.1")
     page.call("login", database="shop")
-    memory = main.node.node.catalogue.memory
+    memory = main.node.core.catalogue.memory
     page.call("increment", key="open/kept")
     before = memory.used
     for number in range(40):

@@ -31,7 +31,7 @@ def lose_node(owners: RemoteOwners, after_first_slice: Callable[[], object]) -> 
         if pending:
             owners.node.clock.callLater(0, pending.pop())
 
-    owners.node.node.state.entry_listeners.of_keys.append((LIFETIME_PREFIX, removed))
+    owners.node.core.state.entry_listeners.of_keys.append((LIFETIME_PREFIX, removed))
     owners.reachable = set()
     owners.run(GRACE + 2)
 

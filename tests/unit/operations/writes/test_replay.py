@@ -23,10 +23,10 @@ class Primary:
 
     def stamp(self) -> int:
         self.node.clock.advance(0.01)
-        return self.node.node.stamps.next()
+        return self.node.core.stamps.next()
 
     def replay(self, name: str, stamp: int, version: int, key: str, value: str) -> str:
-        number = self.node.node.catalogue.by_name[name.encode()].number
+        number = self.node.core.catalogue.by_name[name.encode()].number
         texts = [b64encode(text.encode()).decode() for text in (key, value)]
         return self.admin.ask(f"replay {number} {stamp} {version} {' '.join(texts)}")
 

@@ -148,7 +148,7 @@ def test_requirements_skip_back_ends_expiry_messages_and_checks() -> None:
         ann.call("transaction", operations=[{"op": "check", "key": "a/1", "if_exists": True}])
     )
     site.node.clock.advance(5)
-    assert site.node.node.catalogue.by_name[b"d"].value(b"a/1") is None
+    assert site.node.core.catalogue.by_name[b"d"].value(b"a/1") is None
 
 
 def test_a_role_that_a_requirement_names_is_kept_at_the_login() -> None:
@@ -225,7 +225,7 @@ def test_the_keys_of_a_transaction_share_its_steps() -> None:
 def test_the_keys_of_a_pattern_are_removed_as_far_as_the_limits_allow() -> None:
     site = site_with("old != null and count('a/*') >= 1", "delete")
     site.set({f"a/{at}": "x" * 100 for at in range(3)})
-    database = site.node.node.catalogue.by_name[b"d"]
+    database = site.node.core.catalogue.by_name[b"d"]
     rules = rules_of(database)
     assert rules is not None
 

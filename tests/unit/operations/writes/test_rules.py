@@ -64,9 +64,9 @@ def test_the_node_writes_owner_time_and_counts_whatever_is_sent(site: Site) -> N
 def test_what_no_rule_allows_is_forbidden(
     site: Site, method: str, params: dict, expected: Any
 ) -> None:
-    index = site.node.node.journal.index
+    index = site.node.core.journal.index
     response = site.visitor("bob", session="s").call(method, **params)
-    assert (refused(response), site.node.node.journal.index) == (("forbidden", *expected), index)
+    assert (refused(response), site.node.core.journal.index) == (("forbidden", *expected), index)
     labels = f'action="{expected[1]}",database="d",kind="forbidden",template="{expected[0] or ""}"'
     assert f"nuntwist_rule_refusals_total{{{labels}}} 1.0" in site.node.monitoring.text().decode()
 
@@ -242,7 +242,7 @@ def test_new_rules_bring_counts_up_to_date_and_keep_invalid_values() -> None:
     ]
     found = site.admin.call("check_values")
     assert (found["invalid"], list(found["examples"])) == (2, ["questions/bad", "votes/3/b"])
-    assert site.node.node.catalogue.by_name[b"d"].value(b"$$recount") is None
+    assert site.node.core.catalogue.by_name[b"d"].value(b"$$recount") is None
 
 
 @pytest.mark.parametrize(
@@ -293,12 +293,12 @@ def test_values_are_checked_against_rules_that_are_not_stored() -> None:
 
 def test_writes_that_need_the_key_index_are_repeated_after_a_start(site: Site) -> None:
     page, node = site.visitor("bob", session="s"), site.node.node
-    node.catalogue.by_name[b"d"].key_index.discard()
+    node.core.catalogue.by_name[b"d"].key_index.discard()
     vote = {"key": "votes/1/signed:bob", "value": True, "once": 1}
     assert page.call("set", **vote)["data"]["retry"]
     assert site.back_end.call("set", key="votes/1/x", value=True)["data"]["retry"]
     site.set({"other": 1})
-    node.indexes.sort_all(node.catalogue)
+    node.core.indexes.sort_all(node.core.catalogue)
     assert "version" in page.call("set", **vote, again=True)
     assert site.value("questions/1")["votes"] == 1
 
@@ -332,14 +332,14 @@ def test_upload_limits_the_bytes_of_a_user() -> None:
 
 
 def test_a_refused_write_is_not_logged_and_keeps_its_place_in_the_order(site: Site) -> None:
-    page, journal = site.visitor("bob", session="s"), site.node.node.journal
+    page, journal = site.visitor("bob", session="s"), site.node.core.journal
     index, vote = journal.index, {"key": "votes/2/signed:bob", "value": True}
     for once in (1, 2):
         assert kind(page.call("set", **vote, once=once)) == "forbidden"
     assert page.call("transaction", operations=[], once=3)["version"] is None
     assert journal.index == index
     assert "version" in page.call("set", key="questions/2", value={"text": ""}, once=4)
-    site.node.node.pipeline.idempotency._unlogged.clear()
+    site.node.core.pipeline.idempotency._unlogged.clear()
     assert kind(page.call("set", **vote, once=1, again=True)) == "forbidden"
 
 
@@ -351,7 +351,7 @@ def test_a_user_keeps_its_latest_sessions_and_no_write_runs_twice(
     site.visitor("bob", session="0").call("increment", key="n", once=1)
     for number in range(20):
         site.visitor("ann", session=str(number)).call("increment", key="n", once=1)
-    assert len(site.node.node.catalogue.by_name[b"d"].response_sizes) == 5
+    assert len(site.node.core.catalogue.by_name[b"d"].response_sizes) == 5
     again = {"key": "n", "once": 1, "again": True}
     assert kind(site.visitor("ann", session="0").call("increment", **again)) == "outcome_unknown"
     assert site.visitor("ann", session="19").call("increment", **again)["value"] == 21
@@ -413,7 +413,7 @@ def test_earlier_refusals_add_little_to_the_log_entry_of_the_next_write(site: Si
         page.call("set", key="questions/9", value={"text": "a", "\1" * 300: 1}, once=once)
     write = {"key": "questions/9", "value": {"text": "a"}, "once": 64}
     response = page.call("set", **write)
-    assert site.node.node.catalogue.by_name[b"d"].response_bytes < 9_000
+    assert site.node.core.catalogue.by_name[b"d"].response_bytes < 9_000
     assert page.call("set", **write, again=True) == response
     assert "version" in response
 
@@ -476,4 +476,4 @@ def test_refusals_forwarded_with_a_write_add_little_to_the_log() -> None:
         ("invalid", "questions/{id}", "write")
     ] * 20
     assert "result" in last
-    assert primary.node.catalogue.admin.response_bytes < 2_000
+    assert primary.node.core.catalogue.admin.response_bytes < 2_000

@@ -35,7 +35,7 @@ class SlowNode:
         self.calls = 0
         command = Command("fill", write_and_sort, "w", "Fills.")
         self.node = MemoryNode(plugins=[Validator(self._validate), Commands(command)])
-        self.node.node.plugin_calls.time_limit._seconds = 2.0
+        self.node.core.plugin_calls.time_limit._seconds = 2.0
         if rules:
             Site(rules, self.node)
         else:

@@ -122,7 +122,7 @@ def test_a_faulty_validator_refuses_the_write(validate: Any) -> None:
     node = node_with(Validator(validate))
     page = node.page("d")
     assert page.call("set", key="a", value=1)["data"]["kind"] == "internal"
-    assert (page.call("get", key="a"), node.node.counters.plugin_errors) == ({}, 1)
+    assert (page.call("get", key="a"), node.core.counters.plugin_errors) == ({}, 1)
 
 
 def test_a_write_is_checked_before_it_goes_to_an_arbiter_and_so_is_the_decision() -> None:

@@ -90,18 +90,18 @@ def test_the_rules_check_a_value_that_a_validator_has_replaced() -> None:
 def test_a_write_that_exceeds_the_remaining_memory_is_refused_and_counted() -> None:
     node, page = start()
     page.call("set", key="a", value={})
-    memory = node.node.catalogue.memory
+    memory = node.core.catalogue.memory
     memory.room = memory.reserved + 5_000
     assert "memory" in page.call("merge", key="a", value={"x": "x" * 9_000})["message"]
-    assert node.node.counters.memory_refusals == 1
+    assert node.core.counters.memory_refusals == 1
     assert "version" in page.call("merge", key="a", value={})
 
 
 def test_the_node_itself_can_write_when_the_memory_is_full() -> None:
     node, page = start()
-    catalogue = node.node.catalogue
+    catalogue = node.core.catalogue
     catalogue.memory.room = 0
-    node.node.writer.write_unchecked(catalogue.by_name[b"d"], b"a", b"1")
+    node.core.writer.write_unchecked(catalogue.by_name[b"d"], b"a", b"1")
     assert page.call("get", key="a")["value"] == 1
 
 
@@ -123,8 +123,8 @@ def test_a_value_that_no_validator_has_replaced_is_checked_only_once() -> None:
 def test_a_trusted_write_for_a_visitor_has_no_rate_limit_once_the_rules_are_removed() -> None:
     node, page = start()
     author = Author(Principal(b"ann", rules=b"removed"), UNRESTRICTED)
-    node.node.writer.write(
-        author, node.node.catalogue.by_name[b"d"], [Write("json", "set", b"a", b"1")]
+    node.core.writer.write(
+        author, node.core.catalogue.by_name[b"d"], [Write("json", "set", b"a", b"1")]
     )
     assert page.call("get", key="a")["value"] == 1
 

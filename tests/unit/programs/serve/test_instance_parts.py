@@ -62,7 +62,7 @@ def test_only_the_first_rules_are_stored_and_awaited(tmp_path: Path) -> None:
         service.clock.advance(1)
         assert (waiting.called, part.why_not_ready()) == (True, None)
         postgres.stored_set.close.assert_called()
-        assert parser.text_of(service.node.catalogue.by_name[b"app"]) == "# first"
+        assert parser.text_of(service.node.core.catalogue.by_name[b"app"]) == "# first"
 
 
 def test_invalid_first_rules_abort_the_start(tmp_path: Path) -> None:

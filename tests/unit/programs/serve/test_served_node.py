@@ -44,7 +44,7 @@ def test_only_a_plan_with_accounts_has_an_accounts_server(has_accounts: bool) ->
 
 def test_an_instance_needs_its_replica_set_and_then_its_accounts(accounts_service: Mock) -> None:
     service = Mock(config=Mock(oplog_url="postgresql://db/app"))
-    service.node.replica_set.not_serving.side_effect = ["no primary", None]
+    service.node.core.replica_set.not_serving.side_effect = ["no primary", None]
     part = AccountsPart(service, Mock(), Mock())
     part.start()
     may_start = accounts_service.call_args.args[-1]

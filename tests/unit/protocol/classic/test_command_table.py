@@ -20,7 +20,7 @@ each_command = pytest.mark.parametrize("command", TABLE, ids=lambda command: com
 
 @pytest.fixture(scope="module")
 def operations() -> dict[str, DeclaredOperation]:
-    return MemoryNode().node.registry.operations
+    return MemoryNode().node.core.registry.operations
 
 
 def test_every_row_has_an_operation_and_every_operation_a_row(
@@ -102,7 +102,7 @@ def test_a_command_is_refused_without_the_login_that_it_needs(command: ClassicCo
     arguments = ["1"] * len(command.arguments)
     node = MemoryNode()
     response = node.tcp().ask(" ".join([command.word, *arguments]))
-    needs = node.node.registry.operations[command.operation].needs
+    needs = node.core.registry.operations[command.operation].needs
     if needs & Needs.ADMIN and needs & Needs.DATABASE:
         assert response == "error To read security keys you must auth as an admin! \n"
     elif needs & Needs.ADMIN:

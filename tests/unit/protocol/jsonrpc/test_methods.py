@@ -203,11 +203,11 @@ def test_get_with_a_pattern_supports_limit_after_and_reverse(node: MemoryNode) -
 )
 def test_bad_input_is_an_error_and_nothing_else(node: MemoryNode, text: str, code: int) -> None:
     page = node.page("board")
-    before = node.node.oplog.last
+    before = node.core.oplog.last
     page.send(text)
     (response,) = page.messages()
     assert response["error"]["code"] == code
-    assert node.node.oplog.last == before
+    assert node.core.oplog.last == before
     assert page.call("get", key="k") == {}
 
 

@@ -11,7 +11,7 @@ PAGE = ROOT / "docs/reference/json.md"
 
 
 def test_each_parameter_is_explained() -> None:
-    for method in MemoryNode().node.registry.methods.values():
+    for method in MemoryNode().node.core.registry.methods.values():
         fields = method.params.__struct_encode_fields__
         assert set(re.findall(r"\w+", method.takes)) <= set(fields)
         assert [name for name in fields if not re.search(rf"`\[?{name}\b", PAGE.read_text())] == []

@@ -34,7 +34,7 @@ VALUES = st.recursive(
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3),
     max_leaves=6,
 )
-METHODS = MemoryNode().node.registry.methods
+METHODS = MemoryNode().node.core.registry.methods
 SET = '{"id":1,"method":"set","params":{"key":"k","value":%s}}'
 
 
@@ -159,7 +159,7 @@ def test_the_fast_path_matches_the_general_path(writes: list[Any]) -> None:
         frames = [client_frame(json.dumps(request).encode()) for request in requests]
         for data in (b"".join(frames), *frames):
             page.deliver(data)
-        assert bool(node.node.counters.sets) == is_fast
+        assert bool(node.core.counters.sets) == is_fast
         return page.taken(), watcher.taken(), list(node.oplog.read(0))
 
     assert_both_paths_agree(run)
@@ -181,7 +181,7 @@ def test_the_fast_path_matches_the_general_path_for_a_key_with_a_lifetime(
         node.clock.advance(60.0)
         left = node.page("board").call("get", pattern="*")["entries"]
         assert [entry["key"] for entry in left] == ["plain", "replaced"]
-        assert bool(node.node.counters.sets) == is_fast
+        assert bool(node.core.counters.sets) == is_fast
         return responses, list(node.oplog.read(0))
 
     assert_both_paths_agree(run)
@@ -203,7 +203,7 @@ def test_the_fast_path_matches_for_numbered_writes_with_a_watch_and_permissions(
             page.call("set", key=key, value=at, once=once, answered=answered, again=False)
             for at, (key, once, answered) in enumerate([("a", 1, 0), ("a", 2, 0), *writes])
         ]
-        assert bool(node.node.counters.sets) == is_fast
+        assert bool(node.core.counters.sets) == is_fast
         return responses, page.notifications, list(node.oplog.read(0))
 
     assert_both_paths_agree(run)

@@ -89,7 +89,7 @@ def test_a_backup_ignores_the_writes_that_follow_its_start(node: MemoryNode) -> 
     node.admin("drop-db e", "create-db f t", "set-permissions all r *")
     assert contents(rest_of(admin, number)) == before
     assert client.ask("get key-1") == "value third\nok \n"
-    assert node.node.catalogue.by_name[b"d"].scans == []
+    assert node.core.catalogue.by_name[b"d"].scans == []
 
 
 def test_a_large_backup_is_read_in_chunks_while_writes_continue(node: MemoryNode) -> None:
@@ -154,7 +154,7 @@ def test_idle_backups_expire_and_excess_or_invalid_requests_are_refused(node: Me
             )
     node.clock.advance(IDLE_SECONDS)
     assert admin.ask(f"backup-read {numbers[2]}") == "error no such backup \n"
-    assert node.node.catalogue.by_name[b"d"].scans == []
+    assert node.core.catalogue.by_name[b"d"].scans == []
     assert node.tcp().ask("backup-begin") == "error Not auth \n"
     assert admin.ask("backup-begin x") == "error x is not a valid database name \n"
     assert admin.ask("backup-read x") == "error invalid number: x \n"
@@ -176,7 +176,7 @@ def test_a_restore_into_an_empty_node_recreates_everything_durably(node: MemoryN
     assert admin.ask("keys") == "keys ,$$token,$admin,$connections,d,e,own\nok \n"
     for snapshotted in (False, True):
         if snapshotted:
-            fresh.node.snapshots.take_changed()
+            fresh.node.core.snapshots.take_changed()
             fresh.settle()
         files.restart()
         fresh = on_files(files)
@@ -206,7 +206,7 @@ def test_a_restore_overwrites_an_existing_database_only_if_forced(node: MemoryNo
     assert watcher.closed
     assert framed.received_frames()[-1] == (8, b"\x03\xe9the database was replaced")
     assert using(node).ask("get key-1") == "value value-1\nok \n"
-    assert node.node.catalogue.staged() == []
+    assert node.core.catalogue.staged() == []
 
 
 @pytest.mark.parametrize("version", ["9" * 5_000, "9223372036854775807", "-3", "+5", "1_0"])
@@ -219,7 +219,7 @@ def test_a_restored_conflict_with_an_invalid_version_does_not_stop_the_node(vers
     node.oplog.close()
     files.restart()
     node = on_files(files)
-    again = node.node.catalogue.by_name[b"d"]
+    again = node.core.catalogue.by_name[b"d"]
     assert again.conflicts == {b"k": [b"$conflicts_k_4"]}
     assert node.admin("use-db d nun-pwd").ask("resolve 4 d k 0 b") == "ok \n"
 
@@ -254,18 +254,18 @@ def test_an_uncommitted_restore_is_invisible_and_is_discarded_at_a_restart(
         assert admin.ask("debug list-dbs") == "dbs-list \n$admin : newer\nok \n"
         assert admin.ask("use-db $restoring d") == "error Not a valid database name \n"
         if snapshotted:
-            fresh.node.snapshots.take_changed()
+            fresh.node.core.snapshots.take_changed()
             fresh.settle()
         else:
             assert admin.ask(f"restore-commit {number}").startswith("error the backup is damaged")
-            assert fresh.node.catalogue.staged() == []
+            assert fresh.node.core.catalogue.staged() == []
             admin.ask("restore-begin new")
         files.restart()
         fresh = on_files(files)
-        assert fresh.node.catalogue.staged() == []
-        assert list(fresh.node.catalogue.by_id) == [0]
+        assert fresh.node.core.catalogue.staged() == []
+        assert list(fresh.node.core.catalogue.by_id) == [0]
         files.restart()
-    assert list(on_files(files).node.catalogue.by_id) == [0]
+    assert list(on_files(files).node.core.catalogue.by_id) == [0]
 
 
 def test_a_damaged_archive_is_refused_and_changes_nothing(node: MemoryNode) -> None:
@@ -274,7 +274,7 @@ def test_a_damaged_archive_is_refused_and_changes_nothing(node: MemoryNode) -> N
     fresh = MemoryNode()
     (response,) = restore(fresh.admin(), bytes(archive))
     assert response.startswith("error the backup is damaged at byte ")
-    assert fresh.node.catalogue.staged() == []
+    assert fresh.node.core.catalogue.staged() == []
     assert fresh.admin().ask("restore-write 1 AAAA") == "error no such restore \n"
 
 
@@ -284,10 +284,10 @@ def test_an_idle_restore_is_aborted(node: MemoryNode) -> None:
     admin = fresh.admin()
     admin.ask("restore-begin new")
     admin.ask(f"restore-write 1 {base64.b64encode(archive[:2_000]).decode()}")
-    assert len(fresh.node.catalogue.staged()) == 1
+    assert len(fresh.node.core.catalogue.staged()) == 1
     fresh.clock.advance(IDLE_SECONDS)
     fresh.settle()
-    assert fresh.node.catalogue.staged() == []
+    assert fresh.node.core.catalogue.staged() == []
     assert admin.ask("restore-write 1 AAAA") == "error no such restore \n"
 
 
@@ -335,7 +335,7 @@ def test_an_archive_with_an_invalid_database_or_entry_is_refused(
 ) -> None:
     node = MemoryNode()
     assert restore(node.admin(), archive) == [response]
-    assert list(node.node.catalogue.by_id) == [0]
+    assert list(node.core.catalogue.by_id) == [0]
 
 
 def test_invalid_restore_commands_are_refused(node: MemoryNode) -> None:
@@ -362,7 +362,7 @@ def test_a_merge_adds_and_replaces_keys_and_keeps_the_others(node: MemoryNode) -
     assert client.ask("get key-9") == "value value-9\nok \n"
     token = [("$$token", "scrypt$x", 0), ("k", "v", 2)]
     assert restore(admin, archive_of("fresh", token), "merge") == ["restored 1 2", "ok "]
-    assert node.node.catalogue.by_name[b"fresh"].value(b"k") == b"v"
+    assert node.core.catalogue.by_name[b"fresh"].value(b"k") == b"v"
 
 
 def test_a_restore_can_continue_when_the_log_accepts_writes_again(node: MemoryNode) -> None:
@@ -394,11 +394,11 @@ def test_a_restore_into_another_replica_set_keeps_its_member_list() -> None:
     one.run(1.0)
     archive = backup(one.nodes[2])
     assert set(contents(archive)[b"$admin"]) == {b"a"}
-    saved = other.nodes[1].node.catalogue.admin.value(MEMBERS_KEY)
+    saved = other.nodes[1].node.core.catalogue.admin.value(MEMBERS_KEY)
     assert restore(other.nodes[1].admin(), archive)[-1] == "ok "
     other.run(1.0)
     for me in other.ids:
-        catalogue = other.nodes[me].node.catalogue
+        catalogue = other.nodes[me].node.core.catalogue
         assert catalogue.by_name[b"d"].value(b"k") == b"v"
         assert catalogue.admin.value(b"a") == b"1"
         assert catalogue.admin.value(MEMBERS_KEY) == saved
@@ -408,12 +408,12 @@ def test_a_restore_into_another_replica_set_keeps_its_member_list() -> None:
 def test_a_member_list_in_an_older_backup_is_ignored() -> None:
     nodes = MemorySet(3)
     nodes.run(3.0)
-    saved = nodes.nodes[1].node.catalogue.admin.value(MEMBERS_KEY)
+    saved = nodes.nodes[1].node.core.catalogue.admin.value(MEMBERS_KEY)
     archive = archive_of("$admin", [("$$members", "x", 9), ("a", "1", 0)], "newer")
     assert restore(nodes.nodes[1].admin(), archive, "force")[-1] == "ok "
     nodes.run(1.0)
-    assert nodes.nodes[1].node.catalogue.admin.value(MEMBERS_KEY) == saved
-    assert nodes.nodes[3].node.catalogue.admin.value(b"a") == b"1"
+    assert nodes.nodes[1].node.core.catalogue.admin.value(MEMBERS_KEY) == saved
+    assert nodes.nodes[3].node.core.catalogue.admin.value(b"a") == b"1"
 
 
 # -- conflicts -------------------------------------------------------------------------------------

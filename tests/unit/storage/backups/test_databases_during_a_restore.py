@@ -14,7 +14,7 @@ from tests.support.memory_sets.memory_set import MemorySet
 
 
 def names(node: MemoryNode) -> set[bytes]:
-    return set(node.node.catalogue.by_name) - {b"$admin"}
+    return set(node.core.catalogue.by_name) - {b"$admin"}
 
 
 def test_a_member_applies_create_and_drop_after_its_running_full_sync(
@@ -57,12 +57,12 @@ def test_create_or_drop_on_a_member_in_a_full_sync_waits_one_election_timeout(
     admin.send(command)
     members.run(0.2 if ends_in_time else 2.0)
     assert admin.received() == ("" if ends_in_time else "error no primary \n")
-    assert (names(primary), node.node.counters.full_syncs) == ({b"old"}, 0)
+    assert (names(primary), node.core.counters.full_syncs) == ({b"old"}, 0)
     threads.hold = False
     while threads.busy:
         threads.run_one()
     members.run(5.0)
-    assert node.node.counters.full_syncs == 1
+    assert node.core.counters.full_syncs == 1
     assert admin.received().endswith("success\nok \n") is ends_in_time
     assert names(node) == names(primary)
     assert (names(primary) != {b"old"}) is ends_in_time

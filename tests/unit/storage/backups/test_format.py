@@ -17,6 +17,7 @@ from nuntwist.base.log_entry import KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.database.database import TOKEN_KEY
 from nuntwist.errors import CorruptData
+from nuntwist.operations.writes.foreign_entries import HIGHEST_VERSION, WrongEntry
 from nuntwist.storage.backups.format import (
     MAGIC,
     ArchiveHead,
@@ -33,7 +34,7 @@ from nuntwist.storage.backups.import_sources import (
     secured,
     with_token,
 )
-from nuntwist.storage.backups.validation import HIGHEST_VERSION, LARGEST, WrongEntry, entry
+from nuntwist.storage.backups.validation import LARGEST, entry
 from tests.support.cases import bits
 from tests.support.inputs.archives import archive_of
 

@@ -20,7 +20,7 @@ def voted(*names: str) -> Site:
 def restore_into(node: MemoryNode, site: Site, mode: str) -> None:
     assert restore(node.admin(), backup(site.node, "d"), mode)[-1] == "ok "
     node.settle()
-    assert node.node.catalogue.by_name[b"d"].value(RECOUNT_KEY) is None
+    assert node.core.catalogue.by_name[b"d"].value(RECOUNT_KEY) is None
 
 
 def test_a_restore_into_a_new_node_keeps_the_rules_the_owners_and_the_counts() -> None:

@@ -40,7 +40,7 @@ def start(files: SimulatedFiles, *, offline: bool = False) -> MemoryNode:
 
 
 def value_in(node: MemoryNode) -> str:
-    return (node.node.catalogue.by_name[b"d"].value(b"k") or b"").decode()
+    return (node.core.catalogue.by_name[b"d"].value(b"k") or b"").decode()
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def files() -> SimulatedFiles:
     node = start(files)
     assert restore(node.admin(), archive(OLD))[0].startswith("restored")
     assert "--offline" in restore(node.admin(), archive(NEW), "force")[0]
-    node.node.snapshots.take_changed()
+    node.core.snapshots.take_changed()
     node.settle()
     return files
 
@@ -61,7 +61,7 @@ def test_an_interrupted_restore_leaves_the_old_data_and_can_be_repeated(
     admin = node.admin()
     admin.ask("restore-begin force")
     assert admin.ask(f"restore-write 1 {base64.b64encode(archive(NEW)).decode()}") == "ok \n"
-    node.node.snapshots.take_changed()
+    node.core.snapshots.take_changed()
     node.settle()
     assert value_in(start(files.copy())) == OLD
 
@@ -80,8 +80,8 @@ def test_a_database_with_writes_after_its_snapshot_is_loaded(files: SimulatedFil
 def test_an_unloaded_database_never_replaces_its_snapshot(files: SimulatedFiles) -> None:
     node = start(files, offline=True)
     failures: list[object] = []
-    database = node.node.catalogue.by_name[b"d"]
-    node.node.snapshots.take([database], whole=True).addErrback(failures.append)
+    database = node.core.catalogue.by_name[b"d"]
+    node.core.snapshots.take([database], whole=True).addErrback(failures.append)
     node.settle()
     assert failures
     assert value_in(start(files)) == OLD

@@ -7,14 +7,8 @@ import pytest
 from nuntwist.base.log_entry import CREATE_DATABASE, IN_RESOLUTION, SET, LogEntry
 from nuntwist.database.database import CONNECTIONS_KEY, MEMBERS_KEY, TOKEN_KEY, StoredDatabase
 from nuntwist.errors import CommandError
-from nuntwist.storage.backups.validation import (
-    HIGHEST_VERSION,
-    check_entry,
-    is_listing,
-    is_local,
-    is_name,
-    printable,
-)
+from nuntwist.operations.writes.foreign_entries import HIGHEST_VERSION, printable
+from nuntwist.storage.backups.validation import check_entry, is_listing, is_local, is_name
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ def written(files: SimulatedFiles, commands: int, seed: int = 1) -> MemoryNode:
         key = rng.randrange(50)
         client = rng.choice(clients)
         client.send(rng.choice([f"set k{key} {number}", f"remove k{key}", f"increment n{key}"]))
-        if node.node.snapshots.is_due():
+        if node.core.snapshots.is_due():
             snapshot(node)
     return node
 
@@ -70,7 +70,7 @@ def test_a_kill_after_any_write_loses_nothing_while_the_log_is_trimmed() -> None
     client = using(node)
     for number in range(150):
         client.send(f"set k{rng.randrange(20)} {number}")
-        if node.node.snapshots.is_due():
+        if node.core.snapshots.is_due():
             snapshot(node)
         assert state(start(killed(files))) == state(node), number
     assert node.oplog.first > 1
@@ -90,7 +90,7 @@ def test_without_snapshots_the_log_is_not_trimmed_and_writes_are_refused(
         number += 1
     assert "the log has reached twice its limit" in response
     assert "NUN_" not in response
-    assert node.node.snapshots.log_is_full()
+    assert node.core.snapshots.log_is_full()
     (line,) = [text for text in map(formatEvent, events) if "writes are refused" in text]
     assert "NUN_MAX_OP_LOG_SIZE" in line
     assert "free space" not in line
@@ -99,7 +99,7 @@ def test_without_snapshots_the_log_is_not_trimmed_and_writes_are_refused(
     assert "writes: refused" in admin.ask("oplog-state")
     assert admin.ask("snapshot true $admin") == "ok \n"
     assert client.ask("set more v") == "ok \n"
-    assert not node.node.snapshots.log_is_full()
+    assert not node.core.snapshots.log_is_full()
     assert state(start(killed(files))) == state(node)
 
 
@@ -149,10 +149,10 @@ def test_oplog_clean_keeps_the_entries_that_no_snapshot_covers() -> None:
     node = written(files, 20)
     admin, client = node.admin(), using(node)
     snapshot(node)
-    covered = node.node.snapshots.trimmable_index()
+    covered = node.core.snapshots.trimmable_index()
     for number in range(60):
         client.send(f"set later{number} v")
-    assert node.node.snapshots.trimmable_index() == covered
+    assert node.core.snapshots.trimmable_index() == covered
     admin.ask("oplog-clean 1")
     assert node.oplog.first <= covered + 1
     assert state(start(killed(files))) == state(node)

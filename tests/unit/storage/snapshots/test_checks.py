@@ -27,9 +27,9 @@ class Running:
         snapshot(self.node)
         using(self.node).ask("set k1 w")
         snapshot(self.node)
-        self.snapshots = self.node.node.snapshots
-        assert isinstance(self.node.node.storage, DiskStorage)
-        self.storage = self.node.node.storage
+        self.snapshots = self.node.core.snapshots
+        assert isinstance(self.node.core.storage, DiskStorage)
+        self.storage = self.node.core.storage
         assert self.snapshots.checks is not None
         self.snapshots.checks.startService()
         names = self.storage.snapshots[1].files + self.storage.snapshots[0].files
@@ -38,7 +38,7 @@ class Running:
 
     def assert_repaired(self, failures: int = 1) -> None:
         assert not self.snapshots.is_due()
-        assert self.node.node.counters.snapshot_checks_failed == failures
+        assert self.node.core.counters.snapshot_checks_failed == failures
         assert [report.damage for report in snapshot_reports(self.files)] == [None, None]
         assert using(self.node).ask("set later 1") == "ok \n"
         assert state(start(killed(self.files))) == state(self.node)

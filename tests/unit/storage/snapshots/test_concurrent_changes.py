@@ -76,10 +76,10 @@ def test_a_node_that_started_from_snapshots_alone_can_restart_after_a_kill(
     oplog = MemoryOplog()
     monkeypatch.setattr("nuntwist.testing.Node", partial(Node, is_new=True))
     node = MemoryNode(oplog, storage)
-    assert b"d" not in node.node.catalogue.by_name
+    assert b"d" not in node.core.catalogue.by_name
     node.admin("create-db f t")
     again = MemoryNode(oplog, storage)
-    assert b"f" in again.node.catalogue.by_name
+    assert b"f" in again.node.core.catalogue.by_name
 
 
 @pytest.mark.many_cases
@@ -129,7 +129,7 @@ def test_a_new_database_does_not_keep_the_earlier_log_from_being_trimmed() -> No
     node = MemoryNode()
     node.admin("create-db d t", "use-db d t", *(f"set k{n} v" for n in range(50)))
     node.admin("snapshot false $admin")
-    covered = node.node.snapshots.trimmable_index()
+    covered = node.core.snapshots.trimmable_index()
     assert covered == node.oplog.last.index
     node.admin("create-db e t")
-    assert node.node.snapshots.trimmable_index() == covered
+    assert node.core.snapshots.trimmable_index() == covered

@@ -25,7 +25,7 @@ def three() -> MemorySet:
 
 def take(nodes: MemorySet, me: int) -> list[object]:
     outcome: list[object] = []
-    nodes.nodes[me].node.snapshots.take_changed().addBoth(outcome.append)
+    nodes.nodes[me].node.core.snapshots.take_changed().addBoth(outcome.append)
     nodes.nodes[me].settle()
     return outcome
 
@@ -102,7 +102,7 @@ def test_a_drop_that_is_never_committed_leaves_the_snapshot(three: MemorySet) ->
     admin.send("set a 2")
     take(three, 1)
     three.nodes[1].admin().send("drop-db d")
-    assert b"d" not in three.nodes[1].node.catalogue.by_name
+    assert b"d" not in three.nodes[1].node.core.catalogue.by_name
     three.run(61.0)
     assert held(three, 1) == before
 
@@ -115,7 +115,7 @@ def test_a_stopping_node_does_not_wait_for_a_majority_to_finish_a_snapshot(
     outcome = take(three, 1)
     assert outcome == []
     with capturedLogs() as logged:
-        three.nodes[1].node.snapshots.stop()
+        three.nodes[1].node.core.snapshots.stop()
         three.run(0)
         assert len(outcome) == 1
         outcome = take(three, 1)
@@ -141,7 +141,7 @@ def test_a_pending_snapshot_fails_when_its_entries_are_rolled_back(three: Memory
     assert take(three, 1) == [None]
     three.kill(1)
     three.restart(1)
-    assert b"a1" not in str(three.nodes[1].node.catalogue.by_name[b"d"].find(b"a1")).encode()
+    assert b"a1" not in str(three.nodes[1].node.core.catalogue.by_name[b"d"].find(b"a1")).encode()
     three.run(3.0)
     assert_all_alike(three)
 
@@ -176,7 +176,7 @@ def test_a_node_whose_snapshot_has_divergent_writes_gets_a_full_sync() -> None:
     nodes.run(0.2)
     nodes.isolate(1)
     nodes.nodes[1].admin("use-db d t", "set a 2")
-    journal = nodes.nodes[1].node.pipeline.journal
+    journal = nodes.nodes[1].node.core.pipeline.journal
     journal.committed = journal.index
     journal.update()
     assert take(nodes, 1) == [None]
@@ -186,7 +186,7 @@ def test_a_node_whose_snapshot_has_divergent_writes_gets_a_full_sync() -> None:
     nodes.restart(1)
     nodes.run(3.0)
     assert_all_alike(nodes)
-    assert nodes.nodes[1].node.counters.full_syncs == 1
+    assert nodes.nodes[1].node.core.counters.full_syncs == 1
 
 
 @pytest.mark.parametrize("me", [1, 2])
@@ -200,6 +200,6 @@ def test_a_restart_just_after_a_drop_does_not_report_a_missing_snapshot(
     assert held(three, me) == {0}
     three.kill(me)
     three.restart(me)
-    assert three.nodes[me].node.catalogue.by_name.keys() == {b"$admin"}
+    assert three.nodes[me].node.core.catalogue.by_name.keys() == {b"$admin"}
     three.run(3.0)
     assert_all_alike(three)

@@ -31,7 +31,7 @@ def _elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
 def state(node: MemoryNode) -> State:
     """Return the value and the version of every key in every database except ``$admin``."""
     found: State = {}
-    for name, database in node.node.catalogue.by_name.items():
+    for name, database in node.core.catalogue.by_name.items():
         ops = (op for shard in range(64) for op in database.entries(shard))
         found[name] = {op[KEY]: (op[VALUE], op[VERSION]) for op in ops}
     del found[b"$admin"]
@@ -66,7 +66,7 @@ def test_a_node_without_a_log_continues_from_its_snapshots() -> None:
     write(node, "set a 3", "remove b", "set c 1")
     assert (node.oplog.first, node.oplog.count) == (last + 1, 3)
     # New timestamps are later than the loaded ones, although the clock of this node is behind.
-    database = node.node.catalogue.by_name[b"d"]
+    database = node.core.catalogue.by_name[b"d"]
     stamps = {op[KEY]: op[STAMP] for shard in range(64) for op in database.entries(shard)}
     assert min(stamps[b"a"], stamps[b"c"]) > stamps[b"$$token"]
     again = MemoryNode(FileOplog(files, 1), storage)

@@ -76,7 +76,7 @@ class Recording(DiskStorage):
 
 def contents(node: MemoryNode, name: bytes = b"d") -> dict[bytes, tuple[bytes | None, int]]:
     """Return the value and the version of each key in memory."""
-    database = node.node.catalogue.by_name[name]
+    database = node.core.catalogue.by_name[name]
     entries = (op for shard in range(64) for op in database.entries(shard))
     return {op[KEY]: (op[VALUE], op[VERSION]) for op in entries}
 
@@ -366,7 +366,7 @@ def test_a_snapshot_that_succeeds_in_a_failed_round_is_not_repeated(storage: Rec
     assert admin.received() == "error storage unavailable: no medium \n"
     # The round stopped before the other databases and $admin, so the log cannot be trimmed.
     assert sorted(storage.held) == [1]
-    assert node.node.snapshots.trimmable_index() < 1
+    assert node.core.snapshots.trimmable_index() < 1
     storage.taken()
     assert take(node, "snapshot false $admin") == "ok \n"
     *others, last = (number for number, *_ in storage.taken()[0])
@@ -393,12 +393,12 @@ def test_databases_created_and_dropped_during_a_round_are_correct_after_a_restar
     assert admin.received() == "ok \n"
     assert storage.held[0].databases == ((1, b"d"), (2, b"e"), (3, b"f"))
     # The log must be kept from the start of that round.
-    covered = node.node.snapshots.trimmable_index()
+    covered = node.core.snapshots.trimmable_index()
     assert covered <= storage.held[0].index < oplog.last.index
     storage.waiting = None
     for _ in range(2):
         node = MemoryNode(oplog, storage, LIMITS)
-        assert sorted(node.node.catalogue.by_name) == [b"$admin", b"d", b"f", b"new"]
+        assert sorted(node.core.catalogue.by_name) == [b"$admin", b"d", b"f", b"new"]
         assert contents(node, b"f").keys() == {b"$$token"}
         assert sorted(storage.held) == [0, 1]
 
@@ -507,7 +507,7 @@ def test_snapshots_match_the_state_after_random_writes_failures_and_restarts(
             node = MemoryNode(oplog, storage, limits)
             client, admin = using(node), node.admin()
             assert contents(node) == before
-            listed = node.node.catalogue.by_name[b"d"].key_index.scan(EVERYTHING, 100)
+            listed = node.core.catalogue.by_name[b"d"].key_index.scan(EVERYTHING, 100)
             assert [key for key in listed if key != b"$connections"] == sorted(before)
         elif step.startswith("snapshot"):
             response = admin.ask(step)

@@ -49,7 +49,7 @@ def test_a_bucket_always_holds_the_state_at_one_log_index(
     threads.hold = True
     for step in range(120):
         name = rng.choice("abcd")
-        if name.encode() not in node.node.catalogue.by_name:
+        if name.encode() not in node.core.catalogue.by_name:
             node.admin(f"create-db {name} tok")
         elif rng.random() < 0.08:
             node.admin(f"drop-db {name}")

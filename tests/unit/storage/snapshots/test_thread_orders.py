@@ -77,7 +77,7 @@ class World:
         while self.threads.waiting:
             self.do(0)
         assert admin.received() == "ok \n"
-        assert self.node.node.snapshots.trimmable_index() == self.oplog.last.index
+        assert self.node.core.snapshots.trimmable_index() == self.oplog.last.index
         self.do("kill")
         while self.threads.waiting:
             self.do(0)
@@ -89,7 +89,7 @@ class World:
 
     def state(self) -> State:
         found: State = {}
-        for name, database in self.node.node.catalogue.by_name.items():
+        for name, database in self.node.core.catalogue.by_name.items():
             ops = (op for shard in range(64) for op in database.entries(shard))
             found[name] = {op[KEY]: (op[VALUE], op[VERSION]) for op in ops}
         del found[b"$admin"]

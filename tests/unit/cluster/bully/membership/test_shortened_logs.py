@@ -73,7 +73,7 @@ def test_a_node_that_lost_a_committed_write_cannot_elect_a_primary_without_it(
     three.run(10.0)
     assert three.primary() == 1
     for me in three.ids:
-        assert three.nodes[me].node.catalogue.by_name[b"d"].value(b"k") == b"2"
+        assert three.nodes[me].node.core.catalogue.by_name[b"d"].value(b"k") == b"2"
         assert whole(three, me)
 
 
@@ -152,7 +152,7 @@ def test_the_primary_tells_a_restored_node_that_it_has_lost_acknowledged_entries
     three.run(10.0)
     assert three.primary() == 1
     for me in three.ids:
-        assert three.nodes[me].node.catalogue.by_name[b"d"].value(b"k") == b"2"
+        assert three.nodes[me].node.core.catalogue.by_name[b"d"].value(b"k") == b"2"
         assert whole(three, me)
 
 
@@ -218,7 +218,7 @@ def test_a_member_detects_by_itself_that_its_files_were_restored_from_a_copy(
     three.run(10.0)
     assert three.primary() == 1
     for me in three.ids:
-        assert three.nodes[me].node.catalogue.by_name[b"d"].value(b"k") == b"2"
+        assert three.nodes[me].node.core.catalogue.by_name[b"d"].value(b"k") == b"2"
         assert whole(three, me)
     # An ordinary restart does not mark the log again, because the files were not copied.
     three.kill(3)

@@ -303,7 +303,7 @@ def test_a_dropped_snapshot_that_cannot_be_removed_is_removed_at_the_next_start(
     log_files = SimulatedFiles()
     node = MemoryNode(FileOplog(log_files, 1), DiskStorage(files, maybeDeferred))
     admin = node.admin("create-db d t", "snapshot false d")
-    prefix = f"database-{node.node.catalogue.by_name[b'd'].number}"
+    prefix = f"database-{node.core.catalogue.by_name[b'd'].number}"
     snapshot_files = {name for name in files.names() if name.startswith(prefix)}
     assert snapshot_files
     files.failing["remove"] = errno.EIO
@@ -312,7 +312,7 @@ def test_a_dropped_snapshot_that_cannot_be_removed_is_removed_at_the_next_start(
     node.oplog.close()
     files.failing.clear()
     restarted = MemoryNode(FileOplog(log_files, 1), DiskStorage(files, maybeDeferred))
-    assert b"d" not in restarted.node.catalogue.by_name
+    assert b"d" not in restarted.node.core.catalogue.by_name
     assert snapshot_files.isdisjoint(files.names())
 
 

@@ -9,7 +9,9 @@ may store what a visitor has sent.
 from __future__ import annotations
 
 import hmac
-from typing import Any, Final, NamedTuple
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Final
 
 from msgspec import MsgspecError, Struct, json, structs
 
@@ -17,18 +19,29 @@ from nuntwist.access.policy import Action
 from nuntwist.access.rules.definitions import KeyRule
 from nuntwist.access.rules.value_checks import failure_of
 from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
+from nuntwist.base.log_entry import SET
 from nuntwist.client import mistakes
 from nuntwist.database.database import StoredDatabase
-from nuntwist.database.file_records import FILE_FIELD, FileRecord, named_file, safe_name
-from nuntwist.database.json_values import merge, parsed
-from nuntwist.errors import CommandError, ErrorKind
+from nuntwist.database.file_records import (
+    FILE_FIELD,
+    FileRecord,
+    named_file,
+    record_key,
+    safe_name,
+)
+from nuntwist.database.json_values import merge, parsed, to_json
+from nuntwist.errors import CommandError, Error, ErrorKind
 from nuntwist.files.signing import receipt_of
-from nuntwist.operations.writes.plan import Author, PlannedChange, WritePlan
+from nuntwist.operations.writes.hooks import PlanHooks
+from nuntwist.operations.writes.plan import Attachment, Author, PlannedChange, WritePlan, file_field
+from nuntwist.operations.writes.write_kinds import given_text
+from nuntwist.pipeline.state_machine import StateMachine
 from nuntwist.protocol.calls.requests import StagedSet, Write
 
 MAX_EXAMINED_FILES: Final = 8
 """How many of the files that a request deletes are examined for a failed move."""
 _HOW_TO_REMOVE: Final = 'to remove the file, `merge` {"file": null}'
+_NO_ARBITRATION: Final = Error(ErrorKind.CONFLICT, b"a change of a file cannot go to an arbiter")
 _FOREIGN: Final = (
     "a file belongs to one key: upload it, or move it with a transaction that also takes it from"
     " its key, which you must be allowed to read"
@@ -51,15 +64,46 @@ class UploadMerge(Write, gc=False):
     """The ``merge`` that ends an upload to an existing key."""
 
 
-class Attachment(NamedTuple):
-    """The file of a planned value.
+@dataclass(eq=False)
+class Attachments(PlanHooks):
+    """Gives keys their files, and keeps the records of those files."""
 
-    :ivar field: what to store in the field ``file``.
-    :ivar used: if the file's record changes, the id of its object and the record to store.
-    """
+    _state: StateMachine
 
-    field: object = None
-    used: tuple[str, FileRecord] | None = None
+    def rewrite(
+        self, author: Author, database: StoredDatabase, writes: Sequence[Write]
+    ) -> Sequence[Write]:
+        if not database.files.records:
+            return writes
+        return [_resolve_upload(author, database, write) for write in writes]
+
+    def attach(
+        self,
+        author: Author,
+        database: StoredDatabase,
+        plan: WritePlan,
+        write: Write,
+        held: bytes | None,
+        value: bytes,
+        now: float,
+    ) -> tuple[bytes, Attachment | None]:
+        rule = plan.key_rules.get(write.key)
+        if not (database.files.records or (rule and rule.file)):
+            return value, None
+        if rule is not None and held and isinstance(write, UploadMerge):
+            value = merge_upload(rule, to_json(held), given_text(write))
+        return value, _attachment_of(author, database, plan, write, held, value, now)
+
+    def refuse_conflict(self, plan: WritePlan) -> Error | None:
+        return _NO_ARBITRATION if plan.files else None
+
+    def check_together(self, database: StoredDatabase, plan: WritePlan) -> None:
+        if database.files.records:
+            _check_moves(database, plan)
+
+    def store_records(self, database: StoredDatabase, plan: WritePlan) -> None:
+        for file_id, record in plan.files:
+            self._state.change(database, SET, record_key(file_id), record.encode())
 
 
 def value_to_keep(author: Author, database: StoredDatabase, key: bytes) -> bytes | None:
@@ -80,7 +124,7 @@ def merge_upload(rule: KeyRule, held: bytes, patch: bytes) -> bytes:
     return merge(held, patch, keeps_nulls=True)
 
 
-def resolve_upload(author: Author, database: StoredDatabase, write: Write) -> Write:
+def _resolve_upload(author: Author, database: StoredDatabase, write: Write) -> Write:
     """Convert the ``set`` that ends an upload to a ``merge``, if there are fields to keep.
 
     The client cannot choose, because the key may be created or removed while it sends the bytes.
@@ -100,7 +144,7 @@ def resolve_upload(author: Author, database: StoredDatabase, write: Write) -> Wr
     return write
 
 
-def attachment_of(
+def _attachment_of(
     author: Author,
     database: StoredDatabase,
     plan: WritePlan,
@@ -110,7 +154,8 @@ def attachment_of(
     now: float,
 ) -> Attachment | None:
     """Return the file that a key has after a write; None if its field ``file`` is plain data. A
-    move is provisional until :func:`check_moves` has seen the whole request.
+    record that changes is added to the plan. A move is provisional until :func:`_check_moves` has
+    seen the whole request.
 
     :param held: the key's stored text; None if it has none.
     :param value: the text that the write would store.
@@ -146,7 +191,9 @@ def attachment_of(
         return Attachment()
     if isinstance(given, dict):
         if "receipt" in given and rule is not None:
-            return _redeem(database, rule, key, given, now)
+            file_id, record = _redeem(database, rule, key, given, now)
+            plan.files.append((file_id, record))
+            return Attachment(record.field(file_id))
         can_rename = current_id and not is_dropped and not _is_hidden(author, key)
         if "id" not in given and not can_rename and given != kept.field:
             raise _refusal(rule, "the key has no file that you may read: upload one")
@@ -154,9 +201,9 @@ def attachment_of(
         if file_id == current_id or _may_take(author, database, plan, file_id, now):
             stored = database.files.records[file_id]
             record = structs.replace(_renamed(rule, stored, given), key=key.decode())
-            return Attachment(
-                record.field(file_id), None if record == stored else (file_id, record)
-            )
+            if record != stored:
+                plan.files.append((file_id, record))
+            return Attachment(record.field(file_id))
         # A client may send back a value that it has read before the file was replaced.
         if held is not None and _names_own_file(database, key, value):
             return kept
@@ -165,7 +212,7 @@ def attachment_of(
     return kept
 
 
-def check_moves(database: StoredDatabase, plan: WritePlan) -> None:
+def _check_moves(database: StoredDatabase, plan: WritePlan) -> None:
     """Check that each file that moves has left its key, for one key whose template allows it.
 
     :raise CommandError: if not. ``plan.position`` is then that of the write which names the file.
@@ -250,12 +297,6 @@ def check_file(rule: KeyRule, size: int, media_type: str) -> None:
     raise CommandError(rule_error(rule, "write", reason, kind, "file.max_bytes"))
 
 
-def file_field(text: bytes | None) -> object:
-    """Return the field ``file`` of a stored value; None if it has none."""
-    value = parsed(text) if text else None
-    return value.get(FILE_FIELD) if isinstance(value, dict) else None
-
-
 def _is_hidden(author: Author, key: bytes) -> bool:
     return isinstance(author.policy, VisitorPolicy) and not author.policy.allows(Action.READ, key)
 
@@ -302,7 +343,8 @@ def _refusal(rule: KeyRule | None, reason: str) -> CommandError:
 
 def _redeem(
     database: StoredDatabase, rule: KeyRule, key: bytes, given: dict[str, Any], now: float
-) -> Attachment:
+) -> tuple[str, FileRecord]:
+    """Return the id of the object that a receipt proves, and the record to store for it."""
     receipt = str(given["receipt"])
     claim = receipt.rpartition(".")[0]
     file_id, _, checksum = claim.partition(".")
@@ -322,5 +364,5 @@ def _redeem(
         # Beside an id, the name is that of the file which is being replaced.
         if "id" not in given:
             used = _renamed(rule, used, given)
-        return Attachment(used.field(file_id), (file_id, used))
+        return file_id, used
     raise _refusal(rule, f"the receipt {problem}: upload the file again")
