@@ -110,6 +110,7 @@ endif
 lint: $(VENV)/.test-installed
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/lint-imports --no-cache --no-logo
 
 types: $(VENV)/.test-installed
 	$(BIN)/mypy --platform linux

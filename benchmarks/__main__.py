@@ -1,7 +1,5 @@
 """``python -m benchmarks``: run the suite, compare with a revision, or run the k6 script."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

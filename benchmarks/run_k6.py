@@ -4,8 +4,6 @@ The results appear either in k6's own report or in the benchmark table. If k6 is
 message is printed and the test is skipped.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,15 +3,13 @@
 A page marks the place of a table with two comments, the first of which names it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from nuntwist.operations.writes.write_kinds import KINDS
-from nuntwist.protocol.calls.call import Needs
-from nuntwist.protocol.classic.commands import TABLE, ClassicCommand
+from nuntwist.core.operations.writes.write_kinds import KINDS
+from nuntwist.core.protocol.calls.call import Needs
+from nuntwist.core.protocol.classic.commands import TABLE, ClassicCommand
 from nuntwist.settings import SETTINGS
 from nuntwist.testing import MemoryNode
 

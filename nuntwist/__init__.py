@@ -10,7 +10,7 @@ from importlib import import_module
 __version__ = "3.0.0"
 
 _MODULES = {
-    "LocalDatabase": "nuntwist.plugin_arguments.local_database",
+    "LocalDatabase": "nuntwist.model.plugin_arguments.local_database",
     "NodeConfig": "nuntwist.config",
     "NodeService": "nuntwist.composition",
     "make_tac_service": "nuntwist.tap",

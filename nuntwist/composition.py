@@ -4,8 +4,6 @@ No module of the database imports that layer, or this module. :mod:`nuntwist.pro
 longer lists of the nodes that own their process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

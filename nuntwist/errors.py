@@ -5,8 +5,6 @@ dialect encodes it in its own way. ``CommandError`` is the exception that carrie
 ``ConfigError`` and ``StartError`` are for the operator: one sentence, and exit status 1.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Final
 

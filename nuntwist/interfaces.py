@@ -18,8 +18,6 @@ snapshot headers fit a signed 64-bit integer, and only a version can be negative
 ``Epoch.origin``, which ranges from 0 to ``2**64 - 1``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
@@ -34,10 +32,10 @@ if TYPE_CHECKING:
 
     from nuntwist.base.file_access import InThread
     from nuntwist.config import NodeConfig
-    from nuntwist.plugin_arguments.changes import Changes
-    from nuntwist.plugin_arguments.local_database import LocalDatabase
-    from nuntwist.plugin_arguments.proposed_write import ProposedWrite
-    from nuntwist.plugin_arguments.storage_setup import StorageSetup
+    from nuntwist.model.plugin_arguments.changes import Changes
+    from nuntwist.model.plugin_arguments.local_database import LocalDatabase
+    from nuntwist.model.plugin_arguments.proposed_write import ProposedWrite
+    from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
 
 
 @dataclass(frozen=True, slots=True)

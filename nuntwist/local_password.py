@@ -5,8 +5,6 @@ nodes and clients share it, as Erlang's nodes share a cookie. The client uses th
 imports nothing of the server.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

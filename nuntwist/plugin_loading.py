@@ -1,7 +1,5 @@
 """Finds a Twisted plugin by its name, and verifies that an object implements an interface."""
 
-from __future__ import annotations
-
 import inspect
 from annotationlib import Format
 from collections.abc import Collection, Iterator, Mapping

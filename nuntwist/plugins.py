@@ -13,18 +13,18 @@ docs/reference/plugins.md has examples.
   that provides ``IVoter``.
 """
 
-from nuntwist.access.policy import Principal
 from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.kinds import BullyElection
 from nuntwist.cluster.bully.election.voter import Voter
+from nuntwist.core.operations.refused import Refused
+from nuntwist.features.plugins.commands import Command
+from nuntwist.features.plugins.context.context import Context
 from nuntwist.interfaces import OplogSetup
-from nuntwist.operations.context.context import Context
-from nuntwist.operations.plugins.commands import Command
-from nuntwist.operations.refused import Refused
-from nuntwist.plugin_arguments.changes import Changes
-from nuntwist.plugin_arguments.local_database import LocalDatabase
-from nuntwist.plugin_arguments.proposed_write import ProposedWrite
-from nuntwist.plugin_arguments.storage_setup import StorageSetup
+from nuntwist.model.access.policy import Principal
+from nuntwist.model.plugin_arguments.changes import Changes
+from nuntwist.model.plugin_arguments.local_database import LocalDatabase
+from nuntwist.model.plugin_arguments.proposed_write import ProposedWrite
+from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.record import encode as encode_record

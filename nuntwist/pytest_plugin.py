@@ -4,8 +4,6 @@ pytest loads this module in every run where nuntwist is installed. So it imports
 when a test asks for a fixture.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Configuration for all tests: Hypothesis profiles, markers, and no sockets in unit tests."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import importlib

@@ -1,7 +1,5 @@
 """Starts Chromium, and nodes that serve the plain template with the pages of the benchmarks."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -5,8 +5,6 @@ Unless its title names the node, a time includes only the processes of Chromium 
 baseline is from the same run, or else the client and the node of an earlier revision.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Sequence

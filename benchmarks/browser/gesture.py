@@ -9,8 +9,6 @@ times themselves, so these include the browser's handling of the input, but not 
 first load is timed in a browser without Playwright.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 import random

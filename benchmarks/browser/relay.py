@@ -3,8 +3,6 @@
 No database can deliver a change sooner. The argument of the program is its port.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Counts the round trips that a new visitor waits for data, including the handshakes of TCP."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

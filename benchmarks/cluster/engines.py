@@ -4,8 +4,6 @@ The engines are real, and flush each append: three NATS servers, or PostgreSQL w
 standby. They share the core of the load generator.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence

@@ -6,8 +6,6 @@ write that was sent after the kill. The killed node is then restarted, and when 
 caught up, the new primary is killed.
 """
 
-from __future__ import annotations
-
 import signal
 import socket
 import threading

@@ -5,8 +5,6 @@ divided by that length. It includes the CPU time of the request, which is neglig
 longest flush. So only the rows of that flush have targets.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -4,8 +4,6 @@ The writes arrive singly, so each has a commit of its own. They are divided even
 instances, as a load balancer would divide them.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterator, Mapping, Sequence

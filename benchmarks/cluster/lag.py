@@ -6,8 +6,6 @@ on a secondary. The arrival of the response and of the event is timed for each w
 both alike.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import time

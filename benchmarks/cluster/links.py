@@ -8,8 +8,6 @@ core. The *receiver* connects to the source and shares the core of the load gene
 takes no CPU time from the source.
 """
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import random

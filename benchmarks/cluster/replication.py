@@ -5,8 +5,6 @@ replicates asynchronously. For ``majority``, ``WAIT 1`` follows every batch, bec
 two or three nodes includes one replica.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import replace

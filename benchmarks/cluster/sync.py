@@ -9,8 +9,6 @@
 - *partial*: the new node is stopped, misses 100,000 writes, and is started again.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -7,8 +7,6 @@ decodes only responses. Of a change notification it inflates only the beginning,
 resume token.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import random

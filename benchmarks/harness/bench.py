@@ -1,8 +1,6 @@
 """The settings of a benchmark run, and the code that starts servers and measures them
 alternately."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import itertools

@@ -1,7 +1,5 @@
 """A blocking client for the benchmarks that simulate a page with a ``Caller``."""
 
-from __future__ import annotations
-
 from benchmarks.harness.wire import BROWSER_HEADERS, split_frames
 from tests.support.inputs.attacks import Caller
 

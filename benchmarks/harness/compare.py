@@ -1,7 +1,5 @@
 """Unpacks an earlier git revision, so that the working tree can be compared with it."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import tarfile

@@ -4,8 +4,6 @@ It needs the environment of an instance, and prints the session cookie of each a
 Thousands of real sign-ins would take longer than the benchmark.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import sys

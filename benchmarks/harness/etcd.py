@@ -7,8 +7,6 @@ Each connection makes its first call here, on stream 1. That call stores its hea
 HPACK table (RFC 7541), and later calls refer to the table, as those of a gRPC library do.
 """
 
-from __future__ import annotations
-
 import shutil
 import socket
 import urllib.request

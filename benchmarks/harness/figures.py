@@ -1,7 +1,5 @@
 """Benchmark results, their spread, and the performance targets that they should reach."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterable, Sequence

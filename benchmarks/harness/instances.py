@@ -3,8 +3,6 @@
 The helpers of the tests need pytest and psycopg, so import this module only when it is needed.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import defaultdict

@@ -9,8 +9,6 @@ Both loops are in ``load.c``, which is compiled at run time. Loops in Python wou
 before Redis does, which would make the node look better than it is.
 """
 
-from __future__ import annotations
-
 import ctypes
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Draws the chart of the manual: the time from a write to its watchers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Formats the results of a run as a readable table, and as JSON."""
 
-from __future__ import annotations
-
 import datetime
 import importlib.metadata
 import os

@@ -1,7 +1,5 @@
 """Repeats a benchmark on new servers, alone or in alternation with an earlier revision."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial

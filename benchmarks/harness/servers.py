@@ -5,8 +5,6 @@ they respond to a write: the node with its default settings, and Redis with ``ap
 ``appendfsync always``. Redis writes no snapshots and does not rewrite its log during a run.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -5,8 +5,6 @@ fairest arrangement on a machine with two cores. So a write with two replicas is
 times on that core, for nuntwist and for Redis alike.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

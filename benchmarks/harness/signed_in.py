@@ -4,8 +4,6 @@ A page fetches a token, opens a WebSocket, logs in, watches, and renews its toke
 sends health checks and backs off as nuntwist/web does. Each HTTP request has a new connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

@@ -8,8 +8,6 @@ The length byte of a WebSocket frame of ten bytes equals a newline, and would be
 frame that is counted here has that length.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections.abc import Sequence

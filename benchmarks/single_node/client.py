@@ -1,8 +1,6 @@
 """The Python client: its reads and writes compared with redis-py, its requests for many watches,
 and the start of ``nun-db``."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import subprocess

@@ -5,8 +5,7 @@ measure an earlier revision. Its arguments are the name of a probe and the numbe
 prints a JSON object with the CPU seconds of each round, by the name of the measurement.
 """
 
-from __future__ import annotations
-
+import hashlib
 import json
 import sys
 import tempfile
@@ -18,7 +17,6 @@ from pathlib import Path
 import psutil
 
 from benchmarks.single_node.processor import seconds_of_process
-from nuntwist.access.tokens.secrets import derive
 from nuntwist.app import App, Context
 from nuntwist.client.testing import TemporaryNode
 from nuntwist.testing import MemoryNode
@@ -120,7 +118,7 @@ def fixture() -> Results:
             run_test()
         yield "test", (time.process_time() + _node_seconds() - began) / TESTS
     began = time.process_time()
-    derive(b"token", b"salt", SCRYPT_COST)
+    hashlib.scrypt(b"token", salt=b"salt", n=1 << SCRYPT_COST, r=8, p=1)
     yield "scrypt", time.process_time() - began
 
 

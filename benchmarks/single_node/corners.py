@@ -1,8 +1,6 @@
 """The CPU time of uncommon work that can easily become slow: large values, many live queries, the
 pytest fixture, and a transaction that alternates writes and queries."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -6,8 +6,6 @@ response waits for a flush. All connections share that flush, so the rate depend
 Only these two servers are also measured with pipelining.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The rates of durable writes and of deliveries, compared with etcd through gRPC."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack

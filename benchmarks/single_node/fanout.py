@@ -5,8 +5,6 @@ and ``changed-version``. The watchers of Redis are subscribers over TCP, and rec
 Either counts as one delivery. The next write is sent when the last watcher has its event.
 """
 
-from __future__ import annotations
-
 import socket
 import statistics
 import time

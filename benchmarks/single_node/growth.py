@@ -4,8 +4,6 @@ The keys are ``rooms/N/M``, 20 to a room, and each value has a field ``votes``. 
 random order. All times are CPU time of the node, unless the title of a row says otherwise.
 """
 
-from __future__ import annotations
-
 import random
 import select
 import socket

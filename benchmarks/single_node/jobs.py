@@ -1,7 +1,5 @@
 """Measures the cost of running a background job, and how much a CPU-bound job delays clients."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Iterator

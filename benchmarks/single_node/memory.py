@@ -1,7 +1,5 @@
 """The resident memory that an idle connection costs a server, averaged over thousands."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterator

@@ -10,8 +10,6 @@ pauses for growing hash tables and garbage collection show. The steps are: fill,
 keys, kill and restart (from the log), stop and restart (from the files that the stop wrote).
 """
 
-from __future__ import annotations
-
 import random
 import signal
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@ function that takes one measurement: the CPU time per operation, summed over all
 microseconds. In a comparison, the working tree and the earlier revision are measured alternately.
 """
 
-from __future__ import annotations
-
 import ctypes
 import random
 import socket

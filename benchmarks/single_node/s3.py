@@ -5,8 +5,6 @@ least one conditional PUT for each batch of writes, so that request is compared 
 ``set``.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import shutil
 import time

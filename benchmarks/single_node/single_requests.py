@@ -4,8 +4,6 @@ The node gets them in the JSON dialect, as its clients encode them. A request th
 for a whole iteration of the event loop, and a write for a whole flush.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ measures how long other clients have to wait, and the memory of the process is s
 milliseconds. For comparison, Redis loads the same keys from its RDB file.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ has 100,000 keys, which all exist before the first measurement. Writes over WebS
 with Redis writes over TCP at the same pipeline depth.
 """
 
-from __future__ import annotations
-
 import random
 import socket
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@ node uses between a request and its response, so that other nodes on the same co
 it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import time

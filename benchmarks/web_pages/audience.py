@@ -5,8 +5,6 @@ three times, each time at a new node. The first arrival is sudden, and finds how
 machine admits in a second. The other two are at a sustainable rate and at twice that rate.
 """
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import time

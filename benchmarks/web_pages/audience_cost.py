@@ -7,8 +7,6 @@ The baseline of each case is its *floor*: the CPU time of the same writes withou
 that of a bare loop which sends as many bytes as the pages have received.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import socket

@@ -6,8 +6,6 @@ overloaded, the results are those reached by then, and an unfinished wait counts
 so far.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

@@ -4,8 +4,6 @@ The same code reads the node's watchers and the subscribers of Redis. It times a
 empties the sockets of the rest in rotation, so that the generator does not delay what it measures.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import selectors

@@ -1,7 +1,5 @@
 """Sends a large file through Caddy, across a crash of the node, and downloads it again."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -11,8 +11,6 @@ Meanwhile the well-behaved client writes and reads a hundred times a second, wit
 earlier responses. Each response time is counted from when the request was due to be sent.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -5,8 +5,6 @@ a key's version contains one, and an error none. It does not inflate, so it suit
 up to 1 KiB. All other code reads with ``receive``.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

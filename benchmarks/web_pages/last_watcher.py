@@ -4,8 +4,6 @@ The times are those at which the kernel has put the change into each watcher's s
 sleeps meanwhile, so they include neither its reading nor the cost of waking it.
 """
 
-from __future__ import annotations
-
 import socket
 import statistics
 import struct

@@ -1,7 +1,5 @@
 """What a visitor costs who has paged through a long chat, on an in-memory node."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What query functions cost: a shared join, idle subscriptions, and many reruns at once."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

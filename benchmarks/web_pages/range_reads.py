@@ -1,7 +1,5 @@
 """The CPU time of a small range read in a query function, beside SQLite in the same process."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """Connects thousands of WebSocket clients at once, as after the restart of a node."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 import time

@@ -4,8 +4,6 @@ This covers the CPU time of visitors' writes, vote counters and change events, a
 clients wait while a replica set builds an index or recomputes the counters of 100,000 keys.
 """
 
-from __future__ import annotations
-
 import random
 import socket
 import time

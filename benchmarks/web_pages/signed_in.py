@@ -3,8 +3,6 @@
 Each user watches a shared pattern and a room. A back end writes to the rooms over REST meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gc

@@ -4,8 +4,6 @@ Memory is the anonymous memory of all processes, because the kernel can reclaim 
 also includes the buffers of the server's sockets, which a container counts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

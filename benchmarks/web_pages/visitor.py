@@ -3,8 +3,6 @@
 All visitors take one step before any takes the next, so each step has its own figure.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

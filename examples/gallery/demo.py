@@ -5,8 +5,6 @@ figures and visits. It starts ``analysis.py`` if pandas is installed. With the a
 also prints an invitation to the chat, which ``make chat`` has built before.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """The sample data with which ``make demo`` starts, so that no example is empty."""
 
-from __future__ import annotations
-
 import math
 import random
 import time

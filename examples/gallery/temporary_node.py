@@ -1,7 +1,5 @@
 """A node in a child process, on a free port on loopback. Both demos use it."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import socket

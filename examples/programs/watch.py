@@ -6,8 +6,6 @@ The first value of each key is printed too, so a front end written like this nee
 After a lost connection it reconnects, and reads and watches the keys again.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 

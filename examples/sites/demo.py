@@ -6,8 +6,6 @@ them. Only an admin may read the state of a link, so this program reads it and p
 page.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import select

@@ -5,8 +5,6 @@ resumes there. If a request fails, the plugin just raises an error, and the node
 backoff.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

@@ -1,8 +1,6 @@
 """The accounts server as a child of the node of ``nun-db serve``. To save memory, this imports
 neither Twisted nor the command line."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

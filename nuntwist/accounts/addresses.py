@@ -5,8 +5,6 @@ send. An account keeps the spelling with which it was created, because an applic
 keys contain it. So every lookup tries all spellings.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from contextlib import suppress
 

@@ -6,8 +6,6 @@ Editing it would not be enough: a request that has loaded it already could still
 the old address.
 """
 
-from __future__ import annotations
-
 from allauth.account.models import EmailAddress
 from allauth.socialaccount.models import SocialAccount
 from allauth.usersessions.models import UserSession

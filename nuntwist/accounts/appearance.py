@@ -3,8 +3,6 @@
 Both come from the table ``[auth.accounts]`` of its ``rules.toml``, which the node validates.
 """
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

@@ -9,8 +9,6 @@ Adding another way to sign in, a password or a provider, needs a recent code. So
 a shared password cannot be turned into lasting access.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import time

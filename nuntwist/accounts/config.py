@@ -3,8 +3,6 @@
 This module does not import Django. docs/reference/accounts.md lists the variables.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import re

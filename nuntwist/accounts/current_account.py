@@ -5,8 +5,6 @@ second the account. Both are in SQL, because the ORM takes longer to build a que
 takes to run it.
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

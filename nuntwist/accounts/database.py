@@ -4,8 +4,6 @@ SQLite runs one writing transaction at a time. On PostgreSQL, a transaction that
 writes must use :func:`write_transaction` to get the same guarantee.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import threading

@@ -7,8 +7,6 @@ A refusal is logged with the setting of its limit. The server log never advises 
 because this server cannot tell an attacker from a crowd or from a proxy.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

@@ -4,8 +4,6 @@ Several parsers of waitress, Django and Python take seconds for a crafted header
 thread runs meanwhile. So the head of each request is first reduced to what this server uses.
 """
 
-from __future__ import annotations
-
 import re
 
 from waitress.parser import HTTPRequestParser, ParsingError

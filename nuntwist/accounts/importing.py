@@ -6,8 +6,6 @@ inserts the rows. Sign-ins wait for that transaction, so the addresses are valid
 the rows are inserted with SQL, without the cost of building Django's model objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Final

@@ -4,8 +4,6 @@ The rate limits of django-allauth cannot charge several limits atomically, refun
 report how long to wait. The e-mail limits need all three.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 import logging

@@ -3,8 +3,6 @@
 The queue is in memory. Every e-mail in it has passed rate limits, which bound its length.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 from concurrent.futures import Future, ThreadPoolExecutor, wait

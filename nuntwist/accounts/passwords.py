@@ -8,8 +8,6 @@ Keyboards differ in whether they send an accented letter as one character or as 
 is validated and hashed in Unicode's composed form, NFC, as RFC 8265 recommends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Any

@@ -4,8 +4,6 @@ Each replica set has its own schema, with Django's tables and the table ``secret
 coordinate only through advisory locks. This module does not import Django.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

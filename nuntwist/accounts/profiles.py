@@ -1,7 +1,5 @@
 """The names and the picture that GitHub or Google reported at a user's last sign-in there."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Checks the host of a request, and restores its path, since a reverse proxy may change both."""
 
-from __future__ import annotations
-
 import logging
 
 from django.conf import settings

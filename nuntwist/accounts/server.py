@@ -1,7 +1,5 @@
 """Runs the accounts server: migrates its database, and serves HTTP behind a reverse proxy."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

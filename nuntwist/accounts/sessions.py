@@ -1,8 +1,6 @@
 """Django's session engine for this server, and the cleanup of expired sessions and unconfirmed
 users. The module ``current_account`` checks whether a session may get a token."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -7,8 +7,6 @@ A connection outlasts sessions and passwords, and whoever had the mailbox briefl
 the owner gets a mail about each, sees them beside the sessions, and can disconnect them.
 """
 
-from __future__ import annotations
-
 import logging
 from datetime import datetime
 from importlib import import_module

@@ -4,8 +4,6 @@ The setting never affects an existing account. The modules ``codes`` and ``sign_
 This module does not import Django.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Django's backend for SMTP, which trusts the same authorities as the rest of nuntwist."""
 
-from __future__ import annotations
-
 import ssl
 from functools import cached_property
 

@@ -4,8 +4,6 @@ They are files, so that a Content Security Policy needs no ``unsafe-inline``. Th
 front of Django and of the rate limits, because sending one costs no more than a refusal would.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from pathlib import Path

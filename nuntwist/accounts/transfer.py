@@ -3,8 +3,6 @@
 Django's default database is PostgreSQL, and the alias ``BACKUP`` names the file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import islice

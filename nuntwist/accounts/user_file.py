@@ -4,8 +4,6 @@ The first line decides the format. No valid value contains a line break, so each
 itself, and an unclosed quote cannot hide the lines after it. This module does not import Django.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import json

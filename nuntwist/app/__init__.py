@@ -34,10 +34,10 @@ from nuntwist.app.execution.database import Database
 from nuntwist.app.queries.context import QueryContext
 from nuntwist.app.queries.pages import PageRequest, ResultPage
 from nuntwist.app.routes.messages import Request, Response
-from nuntwist.operations.context.context import Context
-from nuntwist.operations.context.read_context import ReadContext
-from nuntwist.operations.refused import Refused
-from nuntwist.signatures.arguments import Id
+from nuntwist.core.operations.refused import Refused
+from nuntwist.features.jobs.signatures.arguments import Id
+from nuntwist.features.plugins.context.context import Context
+from nuntwist.features.plugins.context.read_context import ReadContext
 
 if TYPE_CHECKING:
     from nuntwist.app.execution.async_database import JobDatabase

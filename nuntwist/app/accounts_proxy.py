@@ -12,8 +12,6 @@ is behind with the pages that it has admitted. A renewal, which proves itself wi
 passes the newcomers in a second queue.
 """
 
-from __future__ import annotations
-
 import math
 import string
 from collections import deque
@@ -32,11 +30,14 @@ from twisted.web.iweb import IBodyProducer, IResponse
 from twisted.web.server import NOT_DONE_YET
 from zope.interface import implementer
 
-from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.clock import IClock
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
 from nuntwist.client.name_endpoint import NameEndpoint
 from nuntwist.config import NodeConfig
+from nuntwist.core.core import Core
+from nuntwist.core.scheduling.overload import BACKLOG_SECONDS, should_slow_newcomers
+from nuntwist.core.scheduling.scheduler import MANY_ADDRESSES
+from nuntwist.model.access.tokens.login_throttle import address_of
 from nuntwist.net.fast_reactor import postponed_reads
 from nuntwist.net.http.handlers import HttpHandler
 from nuntwist.net.http.request import (
@@ -48,9 +49,6 @@ from nuntwist.net.http.request import (
 )
 from nuntwist.net.http.responses import refuse_for_now, respond
 from nuntwist.net.http.router import FULL
-from nuntwist.operations.core import Core
-from nuntwist.scheduling.overload import BACKLOG_SECONDS, should_slow_newcomers
-from nuntwist.scheduling.scheduler import MANY_ADDRESSES
 
 ACCOUNTS_ROOT: Final = b"/accounts/"
 TOKEN_PATH: Final = b"/accounts/token"

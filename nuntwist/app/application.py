@@ -1,7 +1,5 @@
 """An application, and the functions that it declares."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any, Final, Unpack, overload
@@ -13,9 +11,9 @@ from nuntwist.app.queries.definitions import QueryFunction
 from nuntwist.app.routes.definitions import Route, RouteOptions
 from nuntwist.app.routes.messages import Response
 from nuntwist.client.calls.arguments import check_fields
+from nuntwist.features.jobs.definitions import Job, JobOptions
+from nuntwist.features.jobs.signatures.function import Function
 from nuntwist.interfaces import IApplication
-from nuntwist.jobs.definitions import Job, JobOptions
-from nuntwist.signatures.function import Function
 
 DEFAULT_DATABASE: Final = "app"
 

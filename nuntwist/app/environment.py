@@ -4,8 +4,6 @@ The node cannot stay in the application's folder, because its own settings may h
 such as those of certificates that it reads again later.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Collection

@@ -1,20 +1,18 @@
 """Loads an application: a folder with ``rules.toml``, ``public/`` and perhaps ``functions.py``."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.access.rules import parser
 from nuntwist.app import App
 from nuntwist.app.loading import load_app
 from nuntwist.base.text import NotText, decode_text
 from nuntwist.config import NodeConfig
-from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import StartError
+from nuntwist.model.access.rules import parser
+from nuntwist.model.catalogue import Catalogue
 
 RULES_FILE: Final = "rules.toml"
 

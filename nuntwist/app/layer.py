@@ -4,8 +4,6 @@ The layer registers its operations in the ``Registry``, follows failovers as ``N
 mounts its HTTP handlers in a table.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -36,8 +34,8 @@ from nuntwist.app.uploads.operations import FileOperations
 from nuntwist.app.uploads.quotas import UploadQuotas
 from nuntwist.app.uploads.unfinished import UnfinishedUploads
 from nuntwist.config import NodeConfig
+from nuntwist.features.plugins.in_process.local_driver import CallFromThread
 from nuntwist.net.http.handlers import HttpHandler
-from nuntwist.operations.in_process.local_driver import CallFromThread
 from nuntwist.server.children.code_changes import imported_sources
 from nuntwist.server.children.record import ChildrenRecord, write_record
 from nuntwist.server.deployment import Deployment

@@ -1,7 +1,5 @@
 """Imports an application's functions, in a node or in its application process."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import sys

@@ -10,8 +10,6 @@ The parsers do no I/O. They raise ValueError with a reason, which the caller put
 The client uses this module too, so it imports no other part of nuntwist.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

@@ -1,7 +1,5 @@
 """The interface through which a node reads the time and starts timers."""
 
-from __future__ import annotations
-
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 

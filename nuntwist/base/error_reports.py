@@ -1,7 +1,5 @@
 """Passes the uncaught exceptions of an application to its own error tracking, such as Sentry."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from typing import Final

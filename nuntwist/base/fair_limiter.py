@@ -10,8 +10,6 @@ The file store, routes, the accounts proxy and the hashing of tokens each have a
   gets a place (McKenney, "Stochastic Fairness Queueing", 1990).
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 :mod:`nuntwist.storage.data_directory` implements the files on disk and in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, BinaryIO, Protocol

@@ -1,7 +1,5 @@
 """Makes files and their names survive a loss of power."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

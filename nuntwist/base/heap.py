@@ -11,8 +11,6 @@ must not form a cycle. A program that embeds a node makes no such promise, and t
 leaves the collector alone until :func:`tune_heap` is called.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import sys

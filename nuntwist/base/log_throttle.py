@@ -1,7 +1,5 @@
 """Limits how often a repeated event is logged, so that clients cannot flood the server log."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Hashable
 from typing import Final

@@ -5,8 +5,6 @@ connection would therefore stay with a server that is frozen or read-only.
 :class:`PostgresConnector` interrupts such connections, so that their users connect again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

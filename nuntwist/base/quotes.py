@@ -4,8 +4,6 @@ A shell and ``.env`` remove them, so a file that works there gives other values 
 other value in quotes is accepted, because a password that has them must keep working.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 ONLY_QUOTES: Final = (

@@ -1,7 +1,5 @@
 """A cache with a limited number of entries, for tables whose keys clients can choose."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 

@@ -4,8 +4,6 @@ Their names begin with the name of the service, so those of ``nun-db`` or ``acco
 misspelt settings. No setting may have a name of these forms.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

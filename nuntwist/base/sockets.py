@@ -5,8 +5,6 @@ and reports only the last error. Here the attempts overlap, as in Happy Eyeballs
 name works even if its IPv6 or its IPv4 packets are dropped.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Sequence

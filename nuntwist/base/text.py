@@ -3,8 +3,6 @@
 The client uses it too, so it imports no other part of nuntwist.
 """
 
-from __future__ import annotations
-
 _SPACES = ["\xa0", "\u1680", *map(chr, range(0x2000, 0x200B)), "\u202f", "\u205f", "\u3000"]
 _JOINERS = "\N{ZWNJ}\N{ZWJ}\N{WORD JOINER}\N{MONGOLIAN VOWEL SEPARATOR}"
 _BREAK_HINTS = "\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}"

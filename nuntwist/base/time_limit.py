@@ -19,8 +19,6 @@ A C function that checks no signals cannot be interrupted, and neither can some 
 needs neither the GIL nor Python code, and does not advance while the process is suspended.
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import math
@@ -82,9 +80,9 @@ _TYPE_CHECKS: Final = (
     "nuntwist.client.values:decode",
     "nuntwist.client.values.integers:",
     "nuntwist.client.values.models:",
-    "nuntwist.signatures.argument_limits:",
-    "nuntwist.signatures.arguments:",
-    "nuntwist.signatures.results:",
+    "nuntwist.features.jobs.signatures.argument_limits:",
+    "nuntwist.features.jobs.signatures.arguments:",
+    "nuntwist.features.jobs.signatures.results:",
 )
 """The code that checks values against an application's type hints, as prefixes of
 ``module:function``. A hint can have a regular expression that never ends, and that runs without a

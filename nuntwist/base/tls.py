@@ -1,7 +1,5 @@
 """Creates the context for a TLS connection that the standard library opens."""
 
-from __future__ import annotations
-
 import ssl
 from os import PathLike
 

@@ -1,7 +1,5 @@
 """``nun-db accept-loss``: lets a replica set continue after PostgreSQL has lost writes."""
 
-from __future__ import annotations
-
 import os
 
 import click

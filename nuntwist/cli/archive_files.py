@@ -9,8 +9,6 @@ twice: once to verify it, and once to send it.
 set, boto3's default configuration applies.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -27,7 +25,7 @@ from nuntwist.base.addresses import has_credentials
 from nuntwist.base.flushing import sync_directory, write_then_rename
 from nuntwist.cli.output import CliError, shown, write
 from nuntwist.cli.text_input import STANDARD, standard_input
-from nuntwist.storage.backups.format import MAGIC
+from nuntwist.storage.archive_format import MAGIC
 
 S3: Final = "s3://"
 _NO_CREDENTIALS: Final = "must not contain credentials: set NUN_S3_KEY_ID and NUN_S3_SECRET_KEY."

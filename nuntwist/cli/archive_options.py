@@ -1,7 +1,5 @@
 """The options that ``backup``, ``restore``, ``export`` and ``import`` share."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

@@ -3,8 +3,6 @@
 The target is opened before the node is contacted. Only a complete backup replaces an earlier one.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """``nun-db declare``: tells a node whether its data directory is a copy, or was moved."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

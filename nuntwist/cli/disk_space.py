@@ -1,7 +1,5 @@
 """Decides whether a disk has room for a restore, and for the copy of what that replaces."""
 
-from __future__ import annotations
-
 import shutil
 from collections import Counter
 from collections.abc import Iterable

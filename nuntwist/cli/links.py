@@ -1,8 +1,6 @@
 """``nun-db link`` and ``conflicts``: manage a database's replication with other deployments (linked
 sites), and list the keys that several sites have written concurrently."""
 
-from __future__ import annotations
-
 import getpass
 import sys
 import time
@@ -28,7 +26,7 @@ from nuntwist.cli.python_client import (
 from nuntwist.cli.text_input import read_line
 from nuntwist.cli.usage import Seconds
 from nuntwist.errors import counted
-lazy from nuntwist.links.status import MAX_SKEW
+lazy from nuntwist.features.links.status import MAX_SKEW
 
 POLL_SECONDS: Final = 0.2
 """The interval at which ``link add`` checks whether the link has connected."""

@@ -5,8 +5,6 @@ port accepts WebSockets only for the JSON dialect, so classic commands use its m
 The Python client is of no use here, because it reconnects, possibly to another node.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

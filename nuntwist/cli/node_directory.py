@@ -1,7 +1,5 @@
 """Reads ``NUN_DBS_DIR`` for the commands that write into the data directory of a server."""
 
-from __future__ import annotations
-
 import os
 
 from nuntwist import settings

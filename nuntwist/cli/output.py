@@ -3,8 +3,6 @@
 Results are UTF-8 regardless of the locale. ``main`` handles errors in writing them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import signal

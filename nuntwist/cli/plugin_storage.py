@@ -1,7 +1,5 @@
 """Opens the storage of a plugin for a subcommand that reads its snapshots without a node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
@@ -9,7 +7,7 @@ from twisted.internet.defer import execute
 
 from nuntwist.config import NodeConfig
 from nuntwist.interfaces import IStorage
-from nuntwist.plugin_arguments.storage_setup import StorageSetup
+from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.plugin_loading import starting
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.snapshots.stores.kinds import make_storage

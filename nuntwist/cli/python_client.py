@@ -1,7 +1,5 @@
 """Helpers for the subcommands that use the Python client: login, options and confirmation."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

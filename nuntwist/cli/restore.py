@@ -3,8 +3,6 @@
 The options and the whole archive are checked before the node is contacted.
 """
 
-from __future__ import annotations
-
 import re
 import tempfile
 from dataclasses import dataclass
@@ -46,11 +44,11 @@ from nuntwist.cli.replaced import (
     stopped_node,
 )
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
-from nuntwist.database.ranges import matched_by, union
 from nuntwist.errors import counted
-from nuntwist.storage.backups.references import References
-from nuntwist.storage.backups.selection import RestoreSelection
-from nuntwist.storage.backups.validation import is_name
+from nuntwist.features.backups.references import References
+from nuntwist.features.backups.selection import RestoreSelection
+from nuntwist.features.backups.validation import is_name
+from nuntwist.model.ranges import matched_by, union
 
 _PATTERN: Final = re.compile(r"\*|[^$*\s][^*\s]*\*?")
 _NO_MATCH: Final = (

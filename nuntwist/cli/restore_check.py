@@ -7,8 +7,6 @@ The check is also a program, whose argument is the time of the backup. A plugin 
 when it is opened, so the program runs with the user and the settings of the node.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess
@@ -102,7 +100,7 @@ def time_of_snapshots(config: NodeConfig) -> datetime | None:
     from twisted.internet.defer import execute
 
     from nuntwist.cli.plugin_storage import open_plugin_storage
-    from nuntwist.plugin_arguments.storage_setup import StorageSetup
+    from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
     from nuntwist.storage.snapshots.stores.kinds import S3, make_copy
 
     if config.write_strategy == S3:

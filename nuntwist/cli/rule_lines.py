@@ -1,7 +1,5 @@
 """Reads and checks a rules file, and finds the line that a parser error refers to."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections import Counter
@@ -9,10 +7,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
-from nuntwist.access.rules import parser
 from nuntwist.cli.output import CliError, printable
 from nuntwist.cli.text_input import input_name, read_text
 from nuntwist.errors import CommandError
+from nuntwist.model.access.rules import parser
 
 MAX_RULES: Final = 1 << 19
 """The maximum size of a rules file, in bytes. A node's own limit is lower."""
@@ -47,7 +45,7 @@ def read_rules(file: str) -> str:
 def check_rules(file: str, text: str, allow_loopholes: bool = False) -> None:
     """Check the text of a rules file.
 
-    :param allow_loopholes: as for :func:`nuntwist.access.rules.parser.parse`.
+    :param allow_loopholes: as for :func:`nuntwist.model.access.rules.parser.parse`.
     :raise CliError: with the line of the mistake, if the rules are invalid.
     """
     try:

@@ -1,7 +1,5 @@
 """``nun-db start``: runs ``twistd -n nundb`` in this process."""
 
-from __future__ import annotations
-
 import os
 import sys
 

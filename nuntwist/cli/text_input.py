@@ -1,7 +1,5 @@
 """Reads a short text from a file or from standard input: rules, a value, a key or a secret."""
 
-from __future__ import annotations
-
 import sys
 from typing import IO, Final
 

@@ -1,7 +1,5 @@
 """Refuses a command line if click would silently ignore a part of it."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any, Final

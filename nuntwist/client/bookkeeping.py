@@ -4,8 +4,6 @@ a response. The caller of a write that has run would otherwise get a timeout, an
 The JavaScript client has the same functions, in nuntwist/web/errors.js.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable

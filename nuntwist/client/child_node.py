@@ -7,8 +7,6 @@ behind, and no environment variable through which the programs that an applicati
 it.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

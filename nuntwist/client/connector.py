@@ -4,8 +4,6 @@ The JavaScript client has the same class, in nuntwist/web/connector.js. That one
 timers and waits for the token, which ``connection`` does here.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from functools import partial

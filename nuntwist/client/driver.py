@@ -1,7 +1,5 @@
 """The interfaces through which the calls of a ``Database`` run, over a network or inside a node."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 

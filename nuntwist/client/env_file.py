@@ -4,8 +4,6 @@ developer's machine.
 The tools that load an application's functions use it. A node itself never reads the file.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

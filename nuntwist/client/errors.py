@@ -1,7 +1,5 @@
 """The exceptions of the client: one for each kind of error that a node can return."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, Final
 
 

@@ -13,8 +13,6 @@ Under gevent the thread is a greenlet, which does survive a fork. Its event loop
 wake-ups that are meant for the parent's, so the child replaces that descriptor too.
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import weakref

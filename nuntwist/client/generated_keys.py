@@ -1,7 +1,5 @@
 """The keys that ``add`` generates: a prefix, a time in nine digits of base 36, and a suffix."""
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable

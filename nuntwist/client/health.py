@@ -3,8 +3,6 @@
 The JavaScript client has the same logic, in nuntwist/web/health.js.
 """
 
-from __future__ import annotations
-
 import random
 import re
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ as under ``nun-db dev``, and in a test that uses the fixtures. A report is a war
 ``logging``. A node copies it to its server log, and the fixtures turn it into a warning of pytest.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The endpoints with which Twisted connects to a host name."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import Any

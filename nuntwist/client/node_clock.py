@@ -7,8 +7,6 @@ have been corrected too. So the connection then asks it for the time again.
 The JavaScript client has the same class, in nuntwist/web/node_clock.js.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

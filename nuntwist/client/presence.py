@@ -4,8 +4,6 @@ A renewal moves a key to the session's present node, and creates it again if it 
 *lock* is never created again: that is a key that was created with a condition, or by a function.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

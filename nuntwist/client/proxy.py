@@ -4,8 +4,6 @@ The environment variables have the same meaning as in curl and Requests: ``https
 URLs with TLS, ``http_proxy`` for the others, and ``no_proxy`` lists the exceptions.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from contextlib import suppress

@@ -28,8 +28,6 @@ A pending request is in one :class:`RequestState`, which changes as follows::
 The JavaScript client has the same states, in nuntwist/web/requests.js, but combines no requests.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence

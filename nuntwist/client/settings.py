@@ -1,7 +1,5 @@
 """The settings of a connection, and the checks of its URLs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from os import PathLike

@@ -8,8 +8,6 @@ still accepts connections, so a fixed order would lead every attempt to that mem
 family that the system prefers stays first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """Finds the subscriptions that a change concerns, without visiting the others."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Iterator
 

@@ -3,8 +3,6 @@
 The JavaScript client has the same timing, in nuntwist/web/tokens.js.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Waits for an operation with a timeout, on any event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from nuntwist.client.errors import NuntwistError

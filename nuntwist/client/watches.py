@@ -1,7 +1,5 @@
 """The streams of ``watch``, ``watch_call`` and ``listen``, and the items that they yield."""
 
-from __future__ import annotations
-
 import logging
 import weakref
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """What the client knows about each kind of write. A test compares it with the node's table."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 

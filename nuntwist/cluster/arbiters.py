@@ -10,13 +10,11 @@ A new primary does not have these lists yet. Until all members have sent theirs,
 arbiter.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import Peers
-from nuntwist.pipeline.arbitration import Arbitration
+from nuntwist.core.pipeline.arbitration import Arbitration
 
 WAIT_SECONDS: Final = 1.0
 """Seconds that a new primary waits for the other nodes to report which databases have an

@@ -10,8 +10,6 @@ directory may lack entries that the node has acknowledged. A block-level snapsho
 preserves the creation time and is not detected. :mod:`nuntwist.server.copies` acts on the finding.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from zlib import crc32
@@ -85,7 +83,7 @@ class HardState(Struct, frozen=True):
         node's data belongs; else 0.
     :ivar reader: whether the directory belongs to a non-voting secondary of a Bully replica set.
     :ivar copied_until: the log index up to which the data came from a copy or from snapshots
-        (:mod:`nuntwist.files.ownership`).
+        (:mod:`nuntwist.features.files.ownership`).
     :ivar unsettled: whether the directory was copied, and it is unknown if its original still
         exists.
     :ivar original: if the directory is a declared copy, the ties that it must never use.

@@ -10,8 +10,6 @@ that it reads the writes made through the other processes. That request skips th
 which costs an append if NATS or PostgreSQL stores the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Final

@@ -1,7 +1,5 @@
 """Builds the services that both kinds of replica set use, and notifies them of changes in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
@@ -20,9 +18,9 @@ from nuntwist.cluster.read_index import ReadIndex
 from nuntwist.cluster.readiness import Readiness
 from nuntwist.cluster.replica import Replica
 from nuntwist.cluster.staleness import StalenessTracker
-from nuntwist.commit.replica_set import UnavailableReason
-from nuntwist.pipeline.arbitration import Arbitration
-from nuntwist.pipeline.pipeline import Pipeline
+from nuntwist.core.commit.replica_set import UnavailableReason
+from nuntwist.core.pipeline.arbitration import Arbitration
+from nuntwist.core.pipeline.pipeline import Pipeline
 
 
 @dataclass(frozen=True, slots=True)

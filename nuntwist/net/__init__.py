@@ -5,8 +5,9 @@ commands and replies are framed, but not what they mean. Connections between nod
 :mod:`nuntwist.cluster.peers`.
 
 A port accepts a connection, and a factory creates its Twisted protocol. After the handshake, the
-protocol creates a :class:`~nuntwist.sessions.session.Session` and passes all input to
-:meth:`~nuntwist.pipeline.pipeline.Pipeline.receive`. The protocol is the session's ``connection``:
+protocol creates a :class:`~nuntwist.core.sessions.session.Session` and passes all input to
+:meth:`~nuntwist.core.pipeline.pipeline.Pipeline.receive`. The protocol is the session's
+``connection``:
 the pipeline calls it to send output, to pause reading, and to close.
 
 In reading order:

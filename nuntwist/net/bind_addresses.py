@@ -7,8 +7,6 @@ A socket on ``[::]`` accepts IPv4 too, and therefore conflicts with an IPv4 sock
 It is restricted to IPv6 only if there is such a socket.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator, Sequence

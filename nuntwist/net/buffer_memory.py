@@ -2,23 +2,18 @@
 
 Downloads and large requests adapt to the room that is left (:mod:`nuntwist.net.http.downloads`,
 :mod:`nuntwist.net.large_requests`). Only if the buffers exceed their limit anyway does
-:mod:`nuntwist.sessions.eviction` select connections to close.
+:mod:`nuntwist.core.sessions.eviction` select connections to close.
 """
-
-from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from functools import partial
 from typing import ClassVar, Final
 
-from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
 from nuntwist.base.client_memory import ClientMemory
 from nuntwist.base.clock import IClock
-from nuntwist.net.interfaces import IConnection
-from nuntwist.net.timeouts import unsent_bytes
-from nuntwist.sessions.eviction import (
+from nuntwist.core.sessions.eviction import (
     VISITOR,
     MemoryOwner,
     ReadProgress,
@@ -26,6 +21,9 @@ from nuntwist.sessions.eviction import (
     owner_of,
     victims,
 )
+from nuntwist.model.access.tokens.login_throttle import address_of
+from nuntwist.net.interfaces import IConnection
+from nuntwist.net.timeouts import unsent_bytes
 
 COUNTED_BYTES: Final = 16 << 10
 """:class:`BufferMemory` does not count buffers of up to this many bytes."""

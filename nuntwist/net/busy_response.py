@@ -7,8 +7,6 @@ an error status, and creates no session. Other clients get the error status, whi
 A full node accepts the handshake of a client that may be the admin, and waits for its login.
 """
 
-from __future__ import annotations
-
 import hashlib
 from base64 import b64encode
 from typing import Final

@@ -9,8 +9,6 @@ If the alarm fires early, no timer is due and the alarm is set again. If it is l
 thread notices and wakes the reactor.
 """
 
-from __future__ import annotations
-
 import math
 import select
 import threading

@@ -26,8 +26,6 @@ the admin's password gives it one of the ``ADMIN_SLOTS``, so other clients canno
 The time of an operation does not grow with the number of connections.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable, Iterator
@@ -35,11 +33,11 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
-from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import UNIX
-from nuntwist.database.prefixes import adjust_count
+from nuntwist.core.sessions.identity import SessionIdentity
+from nuntwist.model.access.tokens.login_throttle import address_of
+from nuntwist.model.prefixes import adjust_count
 from nuntwist.net.proxy import TrustedProxies
-from nuntwist.sessions.identity import SessionIdentity
 
 SPARE: Final = 64
 """The number of extra connections allowed beyond the connection limit. They serve monitoring, other

@@ -1,7 +1,5 @@
 """What the limits and timeouts of this package need from the Twisted protocol of a client."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 

@@ -17,18 +17,21 @@ the memory is *congested*. Then small buffers, a long queue, and the slow or num
 other addresses give way too.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
 from nuntwist.base.clock import IClock
+from nuntwist.core.sessions.eviction import (
+    PROGRESS_BYTES,
+    STALL_SECONDS,
+    VISITOR,
+    is_far_above_share,
+)
 from nuntwist.net.buffer_memory import SMALL_BYTES, InputMemory, owner_of_connection, peer_of
 from nuntwist.net.interfaces import IConnection, IRequestReader
 from nuntwist.net.timeouts import ConnectionTimeout, has_unread_input
-from nuntwist.sessions.eviction import PROGRESS_BYTES, STALL_SECONDS, VISITOR, is_far_above_share
 
 LARGE_BYTES: Final = 64 << 10
 """The size above which a request is large. Each time that so many more bytes of it have arrived,

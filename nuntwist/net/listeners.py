@@ -9,8 +9,6 @@ Twisted parses an endpoint string and then calls the reactor to open a port.
 used.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import math

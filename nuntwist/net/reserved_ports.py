@@ -4,8 +4,6 @@ twistd gives up root before the node loads its data. A reserved socket is bound 
 yet, so clients are refused, and try another node, until this one can respond.
 """
 
-from __future__ import annotations
-
 import socket
 from typing import Any, Final
 

@@ -19,8 +19,6 @@ sends one byte per second is closed too.
 TCP keep-alive detects clients that vanish without closing (:func:`set_socket_options`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

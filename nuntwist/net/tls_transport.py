@@ -2,12 +2,10 @@
 
 A client can cause work that the protocol above TLS never sees: handshakes, key updates, refused
 renegotiations, and empty or tiny records. So input is decrypted in pieces, and the time is charged
-to an account of :mod:`nuntwist.scheduling.scheduler`. Input is decrypted at once unless that
+to an account of :mod:`nuntwist.core.scheduling.scheduler`. Input is decrypted at once unless that
 account has used much CPU time and has to yield, or the read has already taken ``READ_SECONDS``. The
 rest then waits as a task of the account, and the socket is not read meanwhile.
 """
-
-from __future__ import annotations
 
 from contextlib import suppress
 from typing import Any, Final
@@ -17,14 +15,14 @@ from twisted.internet.protocol import connectionDone
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 
-from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
+from nuntwist.core.scheduling.scheduler import Scheduler
+from nuntwist.core.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN, CpuAccount
+from nuntwist.model.access.tokens.login_throttle import address_of
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.connection_slots import SlotPriority, slot_of
 from nuntwist.net.timeouts import unsent_bytes
 from nuntwist.net.tls import HTTP_REQUESTS, TLS_NEEDED
-from nuntwist.scheduling.scheduler import Scheduler
-from nuntwist.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN, CpuAccount
 
 PIECE: Final = 4096
 """The number of encrypted bytes passed to OpenSSL at a time. In the worst case they hold 150 TLS

@@ -1,7 +1,5 @@
 """The program of a worker. Only the main process of a node runs it."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import signal

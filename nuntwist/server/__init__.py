@@ -22,11 +22,11 @@ In reading order:
 - ``fatal_errors`` ends the process if the log or the state can no longer be trusted.
 - ``process_setup`` keeps an application's threads and forks from delaying the exit, and
   ``resolver`` from delaying name resolution.
-- ``node`` builds the state machine and the operations; ``replicas`` builds the replica set.
+- ``node`` adds the features to the core; ``replicas`` builds the replica set.
 - ``copies`` keeps a node with a copied data directory from changing its original.
 - ``volume_check`` refuses a container that would lose the data.
 - ``memory_budget`` divides the memory of the machine among data, indexes and clients.
-- ``configured_limits`` derives the limits from the settings; ``plugins`` finds and checks plugins.
+- ``configured_limits`` derives the limits from the settings.
 - ``backends`` creates the storage and the log; ``plugin_backends`` wraps those of a plugin.
 - ``peer_endpoint`` connects to the address of another node.
 - ``deployment`` stores a rules file when a single node starts.

@@ -1,7 +1,5 @@
 """Chooses the password of a node's admin: the configured one, or else the local password."""
 
-from __future__ import annotations
-
 import secrets
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Derives the limits of a node from its configuration and from the limits of its process."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 from typing import Any

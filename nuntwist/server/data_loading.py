@@ -1,14 +1,10 @@
 """Recovers a node's databases at its start, and tells the operator what was found."""
 
-from __future__ import annotations
-
 from twisted.logger import Logger
 
 from nuntwist.base.heap import permanent_objects
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
-from nuntwist.database.database import StoredDatabase
-from nuntwist.database.ranges import matched_by
 from nuntwist.errors import (
     CorruptData,
     StartError,
@@ -16,6 +12,8 @@ from nuntwist.errors import (
     damaged_file,
 )
 from nuntwist.interfaces import IStorage
+from nuntwist.model.database import StoredDatabase
+from nuntwist.model.ranges import matched_by
 from nuntwist.server.copies import refuse_foreign_snapshots
 from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import DiskFiles

@@ -7,8 +7,6 @@ working, and the operator can take a backup. Deleted snapshots are written again
 (:mod:`nuntwist.storage.snapshots.checks`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.logger import Logger

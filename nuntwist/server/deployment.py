@@ -8,8 +8,6 @@ Until the node is ready, the record also has the rules that were replaced. If th
 previous release finds them there, and puts them back.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from dataclasses import asdict, dataclass, replace
@@ -18,15 +16,15 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.access.rules import parser
 from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import CREATE_DATABASE
 from nuntwist.base.text import NotText, decode_text
-from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import StoredDatabase
+from nuntwist.core.core import Core
+from nuntwist.core.protocol.calls.results import ValueCheckResult
 from nuntwist.errors import CommandError, StartError, counted
-from nuntwist.operations.core import Core
-from nuntwist.protocol.calls.results import ValueCheckResult
+from nuntwist.model.access.rules import parser
+from nuntwist.model.catalogue import Catalogue
+from nuntwist.model.database import StoredDatabase
 from nuntwist.storage.data_directory import replace_durably
 
 RECORD_NAME: Final = "deployment.json"

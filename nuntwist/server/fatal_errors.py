@@ -1,7 +1,5 @@
 """Ends the process after an error from which only a restart can recover."""
 
-from __future__ import annotations
-
 from typing import NoReturn
 
 from twisted.logger import Logger

@@ -18,8 +18,6 @@ thread writes them. The thread is not created before :meth:`LineWriter.start`, b
 that becomes a daemon forks first, and threads do not survive a fork.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os
@@ -56,7 +54,8 @@ if TYPE_CHECKING:
     from nuntwist.config import NodeConfig
 
 AUDIT = "nuntwist.audit"
-"""The namespace of audit events: logins and what admins do (:mod:`nuntwist.sessions.audit`)."""
+"""The namespace of audit events: logins and what admins do
+(:mod:`nuntwist.core.sessions.audit`)."""
 QUEUED_LINES = 5_000
 """The maximum number of queued lines: a few seconds of heavy logging, and a few megabytes."""
 ALIKE_LINES = 100

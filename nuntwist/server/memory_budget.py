@@ -12,8 +12,6 @@ default number of connections is subtracted from the free memory too.
 An explicit setting replaces only the limits that follow from it, so the sum may then not fit.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import resource

@@ -3,15 +3,13 @@
 A timer checks the estimate. That costs a write nothing, and covers every way in which data arrives.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import Timer
-from nuntwist.database.catalogue import Catalogue
+from nuntwist.model.catalogue import Catalogue
 
 CHECK_SECONDS: Final = 10.0
 RESET_PERCENT: Final = 75

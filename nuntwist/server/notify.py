@@ -5,8 +5,6 @@ name that begins with ``@`` is an abstract one, without a file. Without the vari
 sent. The others pass an inherited socket; see :mod:`nuntwist.client.child_node`.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Mapping, Sequence

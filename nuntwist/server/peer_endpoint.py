@@ -1,7 +1,5 @@
 """Turns the address of another node into the endpoint that connects to it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

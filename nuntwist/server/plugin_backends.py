@@ -4,8 +4,6 @@ A wrapper verifies the plugin's object, reports calls that hang, and gives them 
 turns an unexpected exception into an error that the interface names, or ends the process.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -19,10 +17,10 @@ from zope.interface import implementer
 
 from nuntwist.base.file_access import InThread
 from nuntwist.base.log_entry import Epoch, LogEntry, Position
+from nuntwist.core.operations.hanging_calls import HANG_SECONDS, NO_SNAPSHOT
+from nuntwist.core.operations.plugin_calls import PluginCalls
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog, ISnapshotWriter, IStorage, Received, SnapshotHeader
-from nuntwist.operations.hanging_calls import HANG_SECONDS, NO_SNAPSHOT
-from nuntwist.operations.plugin_calls import PluginCalls
 from nuntwist.plugin_loading import starting, verify_plugin
 
 MAY_BE_ASYNC = ("load", "tidy", "finish_round", "drop", "sync", "rotate", "forget", "keep")

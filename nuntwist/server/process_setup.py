@@ -1,8 +1,6 @@
 """Process-wide setup for a node that runs as its own program. It keeps an application's threads and
 child processes from blocking the node's exit or its restart."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import importlib

@@ -4,8 +4,6 @@ The handler is installed before an application is loaded. Python's ``logging.bas
 does nothing once there is a handler, so it is wrapped: it applies ``level``, and warns of the rest.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

@@ -6,8 +6,6 @@ a limited time only; otherwise a script that starts one node after the other wou
 second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final
 

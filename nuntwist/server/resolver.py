@@ -1,7 +1,5 @@
 """Runs the DNS look-ups of a node, in threads that its application cannot block."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from functools import partial

@@ -3,8 +3,6 @@
 A start calls the parts in the order of their list. ``opened`` and a stop use the reverse order.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from nuntwist.base.metrics import Counters

@@ -9,8 +9,6 @@ A C call that holds the GIL also blocks the sampling thread. That thread gets th
 returns, and so finds the caller.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import sys
@@ -29,10 +27,10 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.metrics import Counters
-from nuntwist.database.database import StoredDatabase
+from nuntwist.core.protocol.calls.call import Call
+from nuntwist.core.sessions.session import Session
+from nuntwist.model.database import StoredDatabase
 from nuntwist.net.clock import CHECK_SECONDS
-from nuntwist.protocol.calls.call import Call
-from nuntwist.sessions.session import Session
 
 SLOW_SECONDS: Final = 0.25
 HEARTBEAT_SECONDS: Final = 0.05

@@ -8,8 +8,6 @@ adds the node, so the node cannot choose an observer when it is added. It sets a
 The file's observer gets all events, without their secrets. It does its own filtering and writing.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Refuses to start a node in a container if its only data would be lost with that container."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 

@@ -1,7 +1,8 @@
 """The durable data of a node, on disk and in S3.
 
 The *log* records every change in order. A *snapshot* stores a database up to a log index, so that
-the log before that index can be deleted. A *backup* is a portable archive that an admin requests.
+the log before that index can be deleted. An *archive* is the format of a backup, and of the files
+of a snapshot.
 
 Read in this order:
 
@@ -9,8 +10,9 @@ Read in this order:
 - ``volumes``         checks that a directory in a container is on a volume
 - ``failures``        tells a failure that needs an operator from one that may pass
 - ``oplog/``          the operation log
-- ``snapshots/``      when snapshots are taken, and where they are stored
+- ``archive_format``  reads and writes archives (docs/reference/formats.md)
+- ``snapshots/``      what a snapshot contains, and where it is stored
 - ``recovery``        rebuilds the state at startup from the snapshots and the log
-- ``backups/``        backup, restore and import
+- ``unloading``       frees the memory of the databases that an offline restore replaces
 - ``database_ids``    finds the ids of a database name in the files, for ``nun-db oplog``
 """

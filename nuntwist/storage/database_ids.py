@@ -1,14 +1,12 @@
 """Finds the ids that a database name has had, because most log entries hold only the id."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 
 from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import ADMIN_ID, CREATE_DATABASE, DROP_DATABASE, NAME_DATABASE
-from nuntwist.database.catalogue import ADMIN_NAME
 from nuntwist.errors import CorruptData
+from nuntwist.model.catalogue import ADMIN_NAME
 from nuntwist.storage.data_directory import pieces_of
 from nuntwist.storage.oplog.inspect import read_batches
 from nuntwist.storage.snapshots.stores import manifest

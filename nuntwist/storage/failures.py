@@ -1,7 +1,5 @@
 """Tells a failure of a storage that needs an operator from one that may pass by itself."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from nuntwist.base.clock import IClock

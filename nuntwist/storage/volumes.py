@@ -4,8 +4,6 @@ The images, and their entry point, only mark the process as being in a container
 makes the check, because only it knows its settings, whichever command has started it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

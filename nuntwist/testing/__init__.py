@@ -15,8 +15,6 @@ are the test suites of the interfaces, in ``conformance/``. They need pytest, so
 on first use.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Sequence
@@ -29,8 +27,6 @@ from twisted.internet.error import ConnectionDone
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from nuntwist.access.tokens.openid import Fetch, no_network
-from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.app.layer import ApplicationLayer
 from nuntwist.base.file_access import Files
 from nuntwist.base.limits import Limits
@@ -38,9 +34,14 @@ from nuntwist.base.metrics import NodeInfo
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
-from nuntwist.files.stores import FileStore
+from nuntwist.core.core import Core
+from nuntwist.core.protocol.framing import frame
+from nuntwist.features.files.stores import FileStore
+from nuntwist.features.links import dialer
 from nuntwist.interfaces import IOplog, IStorage
-from nuntwist.links import dialer
+from nuntwist.model.access.tokens.openid import Fetch, no_network
+from nuntwist.model.access.tokens.secrets import ScryptSecrets
+from nuntwist.model.plugin_arguments.local_database import LocalDatabase
 from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
 from nuntwist.net.http.monitoring import Monitoring
 from nuntwist.net.http.router import HttpResource
@@ -49,9 +50,6 @@ from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.timeouts import ConnectionTimeout
 from nuntwist.net.websocket import WebSocketFactory
 from nuntwist.net.websocket_frames import frame_size
-from nuntwist.operations.core import Core
-from nuntwist.plugin_arguments.local_database import LocalDatabase
-from nuntwist.protocol.framing import frame
 from nuntwist.server.node import Node
 from nuntwist.server.replicas import BullyReplicas, World
 from nuntwist.storage.data_directory import MemoryFiles

@@ -5,8 +5,6 @@ While the process is paused (as after SIGSTOP), its events are queued and time c
 was killed, its events are dropped.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush

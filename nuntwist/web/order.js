@@ -1,7 +1,7 @@
 // The order of a live query, as the node computes it, so that pending writes can be placed in it.
 //
 // A key's "place" is the byte string by which it is sorted: the encoded value of its `order_by`
-// field, followed by the key itself. It is encoded as in nuntwist/database/queries/field_index.py,
+// field, followed by the key itself. It is encoded as in nuntwist/model/queries/field_index.py,
 // because the cursor `after` is a place too.
 
 import { isObject, matches } from "./values.js";

@@ -9,8 +9,6 @@
     python -m tests.fuzz times [NAME...]             measure how CPU time grows with input size
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import sys

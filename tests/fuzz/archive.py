@@ -1,27 +1,25 @@
 """Fuzz targets for backup archives, NunDB data files, JSON lines and Firebase exports."""
 
-from __future__ import annotations
-
 import base64
 import io
 import re
 
-from nuntwist.access.rules.templates import Template
-from nuntwist.access.tokens import secrets
 from nuntwist.base.log_entry import IN_RESOLUTION, KEY, SET, VALUE, VERSION, LogEntry
 from nuntwist.base.text import NotText
+from nuntwist.core.operations.writes.foreign_entries import HIGHEST_VERSION
 from nuntwist.errors import CorruptData
-from nuntwist.operations.writes.foreign_entries import HIGHEST_VERSION
-from nuntwist.storage.backups import import_sources
-from nuntwist.storage.backups.firebase import Conversion, WrongExport, read_export
-from nuntwist.storage.backups.format import (
+from nuntwist.features.backups import import_sources
+from nuntwist.features.backups.firebase import Conversion, WrongExport, read_export
+from nuntwist.features.backups.import_sources import WrongLine, line_of, read_lines
+from nuntwist.model.access.rules.templates import Template
+from nuntwist.model.access.tokens import secrets
+from nuntwist.storage.archive_format import (
     ArchiveHead,
     ArchiveReader,
     ArchiveWriter,
     DatabaseHead,
     Piece,
 )
-from nuntwist.storage.backups.import_sources import WrongLine, line_of, read_lines
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode

@@ -1,7 +1,5 @@
 """Fuzz targets for messages from other nodes, and for a node's stored replica set state."""
 
-from __future__ import annotations
-
 import io
 import json
 import random
@@ -9,16 +7,16 @@ import random
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.access.policy import Principal
 from nuntwist.cluster.bully.membership.members import MAX_MEMBERS, decode_members
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Outcome
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.cluster.peers.connection import PeerProtocol
 from nuntwist.cluster.peers.frames import FrameError, FrameReader, PeerMessage, encode
 from nuntwist.cluster.peers.handshake import Handshake, Peer
+from nuntwist.core.protocol.calls.results import WriteResult
+from nuntwist.core.sessions.audit import Audit
 from nuntwist.errors import CorruptData, StartError
-from nuntwist.protocol.calls.results import WriteResult
-from nuntwist.sessions.audit import Audit
+from nuntwist.model.access.policy import Principal
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog import record
 from nuntwist.testing import HeapClock, MemoryNode, MemoryTransport

@@ -1,11 +1,9 @@
 """A fuzz target for the ``require`` expressions of rules, and the values that they read."""
 
-from __future__ import annotations
-
 import copy
 
-from nuntwist.access.rules.expressions import EvaluationError, Expression
-from nuntwist.database.json_values import parsed
+from nuntwist.model.access.rules.expressions import EvaluationError, Expression
+from nuntwist.model.json_values import parsed
 from tests.fuzz.target import tried
 from tests.support.models.scope import PlainScope
 

@@ -4,8 +4,6 @@ Each large input is generated twice, at full size and at a quarter of that size.
 takes four times as long on the full size, and a quadratic one sixteen times as long.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from collections.abc import Callable, Iterator
@@ -13,7 +11,7 @@ from collections.abc import Callable, Iterator
 from nuntwist.base.log_entry import INDEX, SET, Epoch
 from nuntwist.cluster.bully.election.messages import Vote
 from nuntwist.cluster.peers.frames import encode
-from nuntwist.storage.backups.format import DatabaseHead
+from nuntwist.storage.archive_format import DatabaseHead
 from nuntwist.storage.oplog import record
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
 from tests.fuzz.seeds import seeds_of

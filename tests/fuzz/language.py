@@ -1,17 +1,15 @@
 """Fuzz targets for the classic protocol: line framing, commands and their arguments."""
 
-from __future__ import annotations
-
-from nuntwist.access.permissions import Permissions
-from nuntwist.database.json_values import whole_number
-from nuntwist.database.queries.patterns import matches
-from nuntwist.database.versions import VERSION_MAX, VERSION_MIN
+from nuntwist.core.operations.connection import MAX_MS, parse_concern
+from nuntwist.core.protocol.classic import parser
+from nuntwist.core.protocol.classic.commands import BY_WORD, ArgumentKind
+from nuntwist.core.protocol.classic.messages import write_concern
+from nuntwist.core.protocol.framing import TOO_LONG, LineFramer, split_commands
 from nuntwist.errors import CommandError
-from nuntwist.operations.connection import MAX_MS, parse_concern
-from nuntwist.protocol.classic import parser
-from nuntwist.protocol.classic.commands import BY_WORD, ArgumentKind
-from nuntwist.protocol.classic.messages import write_concern
-from nuntwist.protocol.framing import TOO_LONG, LineFramer, split_commands
+from nuntwist.model.access.permissions import Permissions
+from nuntwist.model.json_values import whole_number
+from nuntwist.model.queries.patterns import matches
+from nuntwist.model.versions import VERSION_MAX, VERSION_MIN
 from tests.fuzz.target import tried, ways_to_cut
 
 LIMIT = 64

@@ -3,8 +3,6 @@
 An :class:`Edit` is one mutation. It consists of small integers, so that Hypothesis can shrink it.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,10 +1,7 @@
 """Fuzz targets for the log files, and for starting a node from them."""
 
-from __future__ import annotations
-
 import re
 
-from nuntwist.access.tokens import secrets
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import (
     BEGIN_EPOCH,
@@ -20,8 +17,9 @@ from nuntwist.base.log_entry import (
     Epoch,
     LogEntry,
 )
-from nuntwist.database.database import CONNECTIONS_KEY, SHARDS
 from nuntwist.errors import CorruptData, StartError
+from nuntwist.model.access.tokens import secrets
+from nuntwist.model.database import CONNECTIONS_KEY, SHARDS
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.inspect import Logged, read_entries, segment_reports
 from nuntwist.storage.oplog.log import FileOplog

@@ -4,8 +4,6 @@ Each function follows one binary format, and leaves unchanged the bytes that it 
 ``lengths`` is true, a length field that points past the end of the input is shortened to fit.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 import zlib

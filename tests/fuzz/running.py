@@ -8,8 +8,6 @@ random, which is less effective.
 Do not import nuntwist at the top of this module: atheris must instrument it during its import.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib.util
 import os

@@ -4,8 +4,6 @@
 caused a failure, and remain as regression tests.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 

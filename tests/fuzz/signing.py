@@ -1,16 +1,14 @@
 """Fuzz targets for signed tokens (JWTs), their verification keys, and rules files."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac
 import math
 
-from nuntwist.access.permissions import Permissions
-from nuntwist.access.rules import parser
-from nuntwist.access.tokens.jwt import Claims, Keys, check, keys_from
 from nuntwist.errors import CommandError
+from nuntwist.model.access.permissions import Permissions
+from nuntwist.model.access.rules import parser
+from nuntwist.model.access.tokens.jwt import Claims, Keys, check, keys_from
 from tests.fuzz.language import MAX_ERROR
 from tests.fuzz.target import tried
 

@@ -1,7 +1,5 @@
 """Fuzz targets for snapshots. Partition files are archives, which ``archive`` fuzzes."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import execute
 
 from nuntwist.base.log_entry import LogEntry

@@ -1,7 +1,5 @@
 """The table of all fuzz targets. See docs/test-suite.md."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from tests.fuzz import (

@@ -9,8 +9,6 @@ input, and optionally its length fields, so that the input reaches the code behi
 Each input is tried unchanged, with repaired checksums, and with repaired checksums and lengths.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 Random mutation rarely moves a header to another route, so these tests try every combination.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Runs every fuzz target on its seeds, mutated seeds, huge length fields and large inputs."""
 
-from __future__ import annotations
-
 import tracemalloc
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Fuzz targets for addresses, settings, stored secrets and the texts that the CLI parses."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import math
@@ -10,9 +8,6 @@ from typing import Any
 
 from waitress.adjustments import Adjustments
 
-from nuntwist.access.tokens import secrets
-from nuntwist.access.tokens.login_throttle import address_of
-from nuntwist.access.tokens.user_ids import escaped
 from nuntwist.accounts.headers import MAX_HEADER_BYTES, ReducingParser
 from nuntwist.accounts.user_file import UserFile, UserFileError, read_users
 from nuntwist.base.addresses import (
@@ -30,6 +25,9 @@ from nuntwist.cli.import_data import _Copy
 from nuntwist.cli.output import CliError
 from nuntwist.config import SETTINGS, make_config
 from nuntwist.errors import ConfigError
+from nuntwist.model.access.tokens import secrets
+from nuntwist.model.access.tokens.login_throttle import address_of
+from nuntwist.model.access.tokens.user_ids import escaped
 from tests.fuzz.target import put, tried
 
 SHORT = 2_000

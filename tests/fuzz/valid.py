@@ -1,7 +1,5 @@
 """Generates valid seed inputs for each fuzz target, using the real encoders where possible."""
 
-from __future__ import annotations
-
 import base64
 import json
 import random
@@ -10,9 +8,6 @@ from pathlib import Path
 
 from twisted.internet.defer import execute
 
-from nuntwist.access.policy import Principal
-from nuntwist.access.tokens.jwt import keys_from
-from nuntwist.access.tokens.secrets import hash_secret
 from nuntwist.base.log_entry import DATABASE, KEY, KIND, VALUE, VERSION, Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.messages import Alive, Heartbeat, HeartbeatReply, PreVote, Rank
 from nuntwist.cluster.bully.membership.members import Hello, MemberList, Membership
@@ -21,12 +16,15 @@ from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcom
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
 from nuntwist.cluster.peers.frames import encode as framed
+from nuntwist.core.protocol.calls.results import Written
 from nuntwist.errors import Error, ErrorKind
+from nuntwist.features.backups import import_sources
+from nuntwist.features.backups.validation import entry
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.protocol.calls.results import Written
-from nuntwist.storage.backups import import_sources
-from nuntwist.storage.backups.format import DatabaseHead
-from nuntwist.storage.backups.validation import entry
+from nuntwist.model.access.policy import Principal
+from nuntwist.model.access.tokens.jwt import keys_from
+from nuntwist.model.access.tokens.secrets import hash_secret
+from nuntwist.storage.archive_format import DatabaseHead
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import BASE, SEGMENT_HEAD, write_base

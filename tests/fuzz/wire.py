@@ -1,11 +1,9 @@
 """Fuzz targets that send raw bytes to the ports of an in-memory node.
 
 The responses must not depend on how the input is split into chunks, nor on whether a fast path
-handled it. The fast path for commands (:mod:`nuntwist.pipeline.fast_path`) is compared with the
-general pipeline, and the fast path for small WebSocket frames is compared with Autobahn.
+handled it. The fast path for commands (:mod:`nuntwist.core.pipeline.fast_path`) is compared with
+the general pipeline, and the fast path for small WebSocket frames is compared with Autobahn.
 """
-
-from __future__ import annotations
 
 import atexit
 import json
@@ -17,12 +15,12 @@ from pathlib import Path
 from typing import Any
 
 from nuntwist.base.limits import Limits
+from nuntwist.core.pipeline import fast_path
+from nuntwist.core.protocol import compression
 from nuntwist.net import websocket
 from nuntwist.net.busy_response import busy_response
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.websocket_frames import AT_ONCE, frame_size, read_small_frames
-from nuntwist.pipeline import fast_path
-from nuntwist.protocol import compression
 from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import cut, nothing_fails, put
 from tests.support.inputs.compression import CompressedPage

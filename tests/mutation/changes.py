@@ -1,7 +1,5 @@
 """Asks git which lines of the package have changed since a revision."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds the mutants of a module, and applies one to the running process without changing a file."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 import copy

@@ -4,8 +4,6 @@ The tests are collected once. Each mutant is applied in a forked process, which 
 reach the mutated statement until one fails.
 """
 
-from __future__ import annotations
-
 import hashlib
 import multiprocessing
 import random
@@ -26,9 +24,9 @@ from tests.mutation.mutants import Module, Mutant, all_functions
 SOURCES = [
     "nuntwist/cluster/bully/election/*.py",
     "nuntwist/cluster/bully/replication/*.py",
-    "nuntwist/access/policy.py",
-    "nuntwist/access/rules/visitor_policy.py",
-    "nuntwist/operations/writes/writer.py",
+    "nuntwist/model/access/policy.py",
+    "nuntwist/model/access/rules/visitor_policy.py",
+    "nuntwist/core/operations/writes/writer.py",
     "nuntwist/app/jobs/*.py",
 ]
 MAX_TEST_SECONDS = 120

@@ -4,8 +4,6 @@ Seeds run on all cores. They cycle through the plans, unless ``--plan`` names on
 the seed, and a command that repeats the run with a trace of its steps.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

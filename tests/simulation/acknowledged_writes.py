@@ -10,14 +10,12 @@ primary of a later epoch (:meth:`AcknowledgedWrites.check_primary`). Any other a
 may be rolled back, but a node must then have saved it in a file (:meth:`AcknowledgedWrites.lost`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import KEY, KIND, SET, VALUE
-from nuntwist.database.database import CONFLICT_PREFIX
 from nuntwist.interfaces import Received
+from nuntwist.model.database import CONFLICT_PREFIX
 from nuntwist.storage.oplog.inspect import Logged, read_entries
 
 

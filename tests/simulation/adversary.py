@@ -10,8 +10,6 @@ remain, and a member loses its disk only if there are three or more members and 
 change is committed.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Collection, Iterator
@@ -21,7 +19,7 @@ from typing import Final
 from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.shared_log.entries import CALL_SECONDS
-from nuntwist.commit.log_health import HUNG_SECONDS
+from nuntwist.core.commit.log_health import HUNG_SECONDS
 from nuntwist.errors import CommandError
 from nuntwist.testing import PASSWORD, USER
 from tests.simulation.acknowledged_writes import Violation

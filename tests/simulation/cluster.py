@@ -5,14 +5,12 @@ in the network, which also determines its address. A node that is replaced gets 
 same place, with a new id and an empty disk. A node that is *gone* is never started again.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Final, cast
 
+from nuntwist.core.scheduling.scheduler import Scheduler
 from nuntwist.errors import LogFailed, StartError
-from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.testing import HeapClock
 from nuntwist.testing.clock import Process
 from tests.simulation.acknowledged_writes import Violation

@@ -6,8 +6,6 @@ has sent for it. When all are resolved, the key has the value of the last decisi
 version than before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -21,7 +19,7 @@ from nuntwist.base.log_entry import (
     LogEntry,
 )
 from nuntwist.base.log_entry import DATABASE as DATABASE_ID
-from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED
+from nuntwist.model.database import CONFLICT_PREFIX, RESOLVED
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.node import SimulatedNode
 

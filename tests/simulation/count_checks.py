@@ -4,16 +4,14 @@ After each record of each log, the field ``total`` of every post must equal the 
 (or stars), unless the key ``$$recount`` shows that new rules are still being applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from twisted.internet.task import deferLater
 
 from nuntwist.base.log_entry import DATABASE, INDEX, KEY, VALUE
-from nuntwist.database.database import RECOUNT_KEY, RULES_KEY
 from nuntwist.interfaces import Received
+from nuntwist.model.database import RECOUNT_KEY, RULES_KEY
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.node import SimulatedNode
 from tests.simulation.states import States

@@ -6,7 +6,7 @@
 - Logs that have the same epoch at the same log index are equal up to there. So the hash of the log
   up to a record is the same on all nodes.
 - The log indexes of a journal (visible, applied, committed) are ordered as
-  :mod:`nuntwist.commit.journal` describes.
+  :mod:`nuntwist.core.commit.journal` describes.
 - A node that has not been primary since its start has applied only committed operations, apart from
   those of a full sync.
 - A write that a majority has acknowledged is in the log of every later primary
@@ -20,8 +20,6 @@
 :mod:`tests.simulation.engine_checks` says what differs for a replica set on an engine.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -32,8 +30,8 @@ from typing import Final
 
 from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, VALUE, Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.states import ElectionState
-from nuntwist.database.database import SERVER_PREFIXES
-from nuntwist.database.ranges import EVERYTHING
+from nuntwist.model.database import SERVER_PREFIXES
+from nuntwist.model.ranges import EVERYTHING
 from nuntwist.storage.oplog.record import split
 from tests.simulation.acknowledged_writes import AcknowledgedWrites, Violation
 from tests.simulation.count_checks import CountChecks

@@ -9,8 +9,6 @@ connection.
 A *place* is the number that identifies a host in this network.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

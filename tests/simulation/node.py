@@ -4,8 +4,6 @@
 snapshots are in-memory files that survive the end of the node's process.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace
@@ -15,7 +13,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import deferLater
 
-from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.app.layer import ApplicationLayer
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import ADMIN_ID, NO_EPOCH
@@ -25,13 +22,14 @@ from nuntwist.cluster.bully.election.kinds import BullyElection
 from nuntwist.cluster.full_sync import state_file
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.config import NodeConfig
+from nuntwist.core.core import Core
 from nuntwist.errors import CommandError
+from nuntwist.features.links.dialer import Dial, no_network
 from nuntwist.interfaces import IOplog
-from nuntwist.links.dialer import Dial, no_network
+from nuntwist.model.access.tokens.secrets import ScryptSecrets
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.operations.core import Core
 from nuntwist.server.copies import may_share_prefix
 from nuntwist.server.data_loading import accept_loss, accept_torn_write
 from nuntwist.server.node import Node

@@ -5,8 +5,6 @@ faults may happen. ``python -m tests.simulation`` uses the named plans in turn; 
 and the name of its plan repeat a run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final

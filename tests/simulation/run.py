@@ -14,8 +14,6 @@ If the engine loses entries, acknowledged writes are lost and the replica set ma
 ends after its faults, and only the invariants of each step are checked.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import traceback

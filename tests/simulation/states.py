@@ -4,15 +4,13 @@ Clients receive a log position with each update. So a client's copy can be compa
 that the database had at that position, even if that part of the log was rolled back later.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from msgspec import json
 
 from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, REMOVE, SET, VALUE
-from nuntwist.database.json_values import to_json, version_of
 from nuntwist.interfaces import Received
+from nuntwist.model.json_values import to_json, version_of
 
 type Picture = dict[str, tuple[str, Any]]
 """The content of a database: maps each key to its version and value."""

@@ -1,11 +1,9 @@
 """The conflict checks of the simulation accept correct logs, and reject each kind of wrong log."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.base.log_entry import IN_RESOLUTION, REMOVE, SET, LogEntry
-from nuntwist.database.database import CONFLICT_PREFIX, RESOLVED
+from nuntwist.model.database import CONFLICT_PREFIX, RESOLVED
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.conflict_checks import Decisions
 

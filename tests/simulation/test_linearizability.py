@@ -1,7 +1,5 @@
 """The linearizability checker accepts every possible history, and rejects impossible ones."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Sequence
@@ -10,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.commit.concerns import BEHIND, NOT_CONFIRMED
+from nuntwist.core.commit.concerns import BEHIND, NOT_CONFIRMED
 from nuntwist.errors import NO_MAJORITY, NOT_CAUGHT_UP
 from nuntwist.testing import MemoryNode
 from tests.simulation.linearizability.history import (

@@ -1,13 +1,11 @@
 """Simulation runs with clients of the JSON dialect. Unlike most simulation tests, these are not
 marked ``many_cases``, so they count towards code coverage."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest
 
-from nuntwist.pipeline import response_expiry
+from nuntwist.core.pipeline import response_expiry
 from tests.simulation.plan import PLANS
 from tests.simulation.run import Run
 

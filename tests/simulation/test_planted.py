@@ -6,8 +6,6 @@ a fault is also run without it and must pass, which makes these seeds good regre
 Each function that takes only ``patch`` plants one bug.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -39,27 +37,27 @@ from nuntwist.cluster.shared_log.appender import Appender
 from nuntwist.cluster.shared_log.entries import EngineEntry, checksum_of, decode
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.cluster.shared_log.partitions import Takeover
-from nuntwist.commit.concerns import WriteConcerns
-from nuntwist.commit.journal import Journal
-from nuntwist.database.key_index import KeyIndex
-from nuntwist.database.queries.query import Selection
-from nuntwist.database.queries.window import Window
+from nuntwist.core.commit.concerns import WriteConcerns
+from nuntwist.core.commit.journal import Journal
+from nuntwist.core.operations.writes import conditions
+from nuntwist.core.operations.writes.conflicts import Conflicts
+from nuntwist.core.pipeline.arbitration import Arbitration
+from nuntwist.core.pipeline.pipeline import Pipeline
+from nuntwist.core.pipeline.saved_responses import SavedResponses
+from nuntwist.core.pipeline.state_machine import StateMachine
+from nuntwist.core.protocol.calls.call import DeclaredOperation
+from nuntwist.core.sessions.session import Session
+from nuntwist.core.sessions.watch_set import ReadScope
+from nuntwist.core.watches.notifications import Notifications
+from nuntwist.core.watches.resume import ChangeHistory
 from nuntwist.errors import CommandError
 from nuntwist.interfaces import IOplog, Received
+from nuntwist.model.key_index import KeyIndex
+from nuntwist.model.queries.query import Selection
+from nuntwist.model.queries.window import Window
 from nuntwist.net.tcp import TcpProtocol
-from nuntwist.operations.writes import conditions
-from nuntwist.operations.writes.conflicts import Conflicts
-from nuntwist.pipeline.arbitration import Arbitration
-from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.pipeline.saved_responses import SavedResponses
-from nuntwist.pipeline.state_machine import StateMachine
-from nuntwist.protocol.calls.call import DeclaredOperation
-from nuntwist.sessions.session import Session
-from nuntwist.sessions.watch_set import ReadScope
 from nuntwist.storage.oplog.segment import Segment
 from nuntwist.storage.recovery import Recovery
-from nuntwist.watches.notifications import Notifications
-from nuntwist.watches.resume import ChangeHistory
 from tests.simulation.clients.pages import Page
 from tests.simulation.plan import PLANS, Plan
 from tests.simulation.run import Run, simulate

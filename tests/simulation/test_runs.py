@@ -1,7 +1,5 @@
 """Tests of the simulator itself: its processes, network, runs, invariants and command line."""
 
-from __future__ import annotations
-
 import random
 import shlex
 import subprocess
@@ -18,8 +16,8 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import SET, Epoch
 from nuntwist.config import NodeConfig
-from nuntwist.database.catalogue import Catalogue
 from nuntwist.interfaces import Received
+from nuntwist.model.catalogue import Catalogue
 from nuntwist.testing import HeapClock
 from nuntwist.testing.clock import Process
 from tests.simulation.__main__ import PROGRAM, main

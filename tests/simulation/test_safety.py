@@ -4,8 +4,6 @@ Each has a hand-written scenario of simulated nodes. The scenario must pass with
 fail without it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,8 +1,6 @@
 """Simulation runs with access rules: they exercise counted fields and refused writes, and detect
 bugs that are planted in the code."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -10,12 +8,12 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from nuntwist.database.database import RECOUNT_KEY
-from nuntwist.operations.admin.rules import RuleOperations
-from nuntwist.operations.writes.plan import NODE
-from nuntwist.operations.writes.writer import Writer
-from nuntwist.pipeline.saved_responses import SavedResponses
-from nuntwist.sessions.watch_guards import Guard
+from nuntwist.core.operations.admin.rules import RuleOperations
+from nuntwist.core.operations.writes.plan import NODE
+from nuntwist.core.operations.writes.writer import Writer
+from nuntwist.core.pipeline.saved_responses import SavedResponses
+from nuntwist.core.sessions.watch_guards import Guard
+from nuntwist.model.database import RECOUNT_KEY
 from nuntwist.testing import PASSWORD, USER
 from tests.simulation.clients.visitors import Visitor
 from tests.simulation.plan import PLANS, Plan

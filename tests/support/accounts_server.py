@@ -3,8 +3,6 @@
 Django can be set up only once in a process, so all tests share one server and its settings.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import itertools

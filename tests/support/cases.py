@@ -3,8 +3,6 @@
 Hypothesis tests do not use this module. Their number of examples is set in ``conftest.py``.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable

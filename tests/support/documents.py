@@ -4,8 +4,6 @@ A test names the heading of the example that it takes, so that a new example in 
 change what the tests of other sections get.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

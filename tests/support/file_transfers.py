@@ -1,7 +1,5 @@
 """Uploads and downloads on real nodes, one request at a time."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from typing import Any

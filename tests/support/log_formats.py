@@ -3,8 +3,6 @@
 Twisted raises no exception for such an event, so ``tests/conftest.py`` asks after each test.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -6,8 +6,6 @@ its fields. ``python -m tests.support.message_shapes`` rewrites the files in
 ``tests/recorded/format_versions``. It refuses a change that would break a peer of the same version.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable
@@ -20,7 +18,7 @@ from msgspec import NODEFAULT, inspect, structs
 from nuntwist.cluster.forwarding.requests import _SentCall
 from nuntwist.cluster.peers import handshake
 from nuntwist.cluster.peers.frames import PeerMessage
-from nuntwist.links import messages as links
+from nuntwist.features.links import messages as links
 from nuntwist.server import replicas
 
 assert replicas, "it imports all that nodes send each other"

@@ -1,7 +1,5 @@
 """Finds Node.js for the tests that need no package from npm."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

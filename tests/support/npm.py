@@ -4,8 +4,6 @@ They are installed once, into ``node_modules`` at the root of the repository, an
 later runs share them. Tests must not change anything there.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

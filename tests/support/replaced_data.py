@@ -1,7 +1,5 @@
 """Reads what a restore says about the data that it has replaced."""
 
-from __future__ import annotations
-
 import re
 
 

@@ -1,7 +1,5 @@
 """Measures work by counting calls, which does not depend on the speed of the machine."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from types import FrameType

@@ -1,7 +1,5 @@
 """The pure parts of the benchmark suite: request encoding, statistics and the report."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math
@@ -56,7 +54,7 @@ from benchmarks.harness.wire import (
     words,
 )
 from benchmarks.web_pages import json_dialect
-from nuntwist.protocol.compression import deflated_frame
+from nuntwist.core.protocol.compression import deflated_frame
 
 KEY, VALUE = key_of(12345), value_of(7)
 

@@ -1,8 +1,6 @@
 """What the application layer adds to the database."""
 
-from __future__ import annotations
-
-from nuntwist.pipeline.registry import APPLICATION_OPERATIONS
+from nuntwist.core.pipeline.registry import APPLICATION_OPERATIONS
 from nuntwist.testing import MemoryNode
 
 

@@ -1,7 +1,5 @@
 """The documentation matches the code."""
 
-from __future__ import annotations
-
 import pkgutil
 import re
 import tomllib
@@ -11,23 +9,23 @@ import pytest
 
 from docs import generate
 from nuntwist import __version__
-from nuntwist.access.rules import parser
 from nuntwist.base.limits import OUTPUT_LIMIT, Limits
 from nuntwist.config import ELSEWHERE, OF_NUNDB, SETTINGS
-from nuntwist.database.queries.field_index import MAX_STRING
-from nuntwist.database.queries.query import MAX_IN_WINDOW
+from nuntwist.core.operations.reads import MAX_LISTED, MAX_RESPONSE
+from nuntwist.core.protocol.calls.call import Needs
+from nuntwist.core.protocol.calls.requests import TIMEOUT_MS
+from nuntwist.core.protocol.classic.commands import BY_WORD, TABLE
+from nuntwist.core.watches.index_cache import IDLE_SECONDS, OF_KEY, SMALL_WORK, WORK
 from nuntwist.errors import CommandError
-from nuntwist.links.exchange import MAX_SITES, SILENCE_SECONDS
-from nuntwist.links.messages import MAX_CHUNK
+from nuntwist.features.links.exchange import MAX_SITES, SILENCE_SECONDS
+from nuntwist.features.links.messages import MAX_CHUNK
+from nuntwist.features.links.operations import MAX_URLS
+from nuntwist.model.access.rules import parser
+from nuntwist.model.queries.field_index import MAX_STRING
+from nuntwist.model.queries.query import MAX_IN_WINDOW
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.large_requests import LARGE_BYTES
-from nuntwist.operations.admin.links import MAX_URLS
-from nuntwist.operations.reads import MAX_LISTED, MAX_RESPONSE
-from nuntwist.protocol.calls.call import Needs
-from nuntwist.protocol.calls.requests import TIMEOUT_MS
-from nuntwist.protocol.classic.commands import BY_WORD, TABLE
 from nuntwist.testing import EPOCH_2026, LineConnection, MemoryNode
-from nuntwist.watches.index_cache import IDLE_SECONDS, OF_KEY, SMALL_WORK, WORK
 from tests.support.documents import ROOT, blocks
 from tests.support.inputs.jwts import encode_jwt
 

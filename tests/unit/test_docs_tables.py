@@ -1,7 +1,5 @@
 """The error messages and the calls that the manual's tables list exist in the code."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

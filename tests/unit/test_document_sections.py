@@ -1,7 +1,5 @@
 """Tests find an example of the manual by its heading, whatever the other sections contain."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests are where a reader and the Makefile look for them, and none imports another."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The file of the local password, and the nodes to which a client sends it."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from concurrent.futures import ThreadPoolExecutor

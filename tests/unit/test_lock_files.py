@@ -1,7 +1,5 @@
 """The lock files pin every version, and work with any registry and on any platform."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from pathlib import Path

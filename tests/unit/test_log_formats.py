@@ -1,7 +1,5 @@
 """Each field in the format of a log event has a value, even if no test logs that event."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,16 +1,14 @@
 """Peers that announce the same version understand each other, whichever release they run."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Any, NamedTuple
 
 import pytest
 from msgspec import Struct, defstruct, msgpack
 
-from nuntwist.access.policy import Principal
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward
 from nuntwist.cluster.peers.frames import _decoder
+from nuntwist.model.access.policy import Principal
 from tests.support.message_shapes import (
     COMMAND,
     PROTOCOLS,

@@ -3,8 +3,6 @@
 The sources are parsed instead of imported, because some modules need Django or another reactor.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import re
@@ -28,7 +26,7 @@ SHARED_CLASS_NAMES = {
     "Database": {"client.database", "client.blocking", "client.twisted", "app.execution.database"},
     "Stream": {"client.watches", "client.blocking", "client.twisted"},
     # The first is public, and the name of the second is its tag in messages between nodes.
-    "Written": {"client.database", "protocol.calls.results"},
+    "Written": {"client.database", "core.protocol.calls.results"},
 }
 REFERENCE = re.compile(r":(?:attr|class|data|exc|func|meth|mod):`~?([\w.]+)`")
 LITERAL_ATTRIBUTE = re.compile(r"``([A-Z][a-z]\w+\.\w+)(?:\(\))?``")
@@ -124,10 +122,10 @@ def test_the_references_in_docstrings_resolve() -> None:
 
 @pytest.mark.parametrize(
     "reference",
-    ["Output.missing", "Missing", "nuntwist.sessions.missing", "nuntwist.errors.Output"],
+    ["Output.missing", "Missing", "nuntwist.core.sessions.missing", "nuntwist.errors.Output"],
 )
 def test_a_broken_reference_is_detected(reference: str) -> None:
-    assert not resolves(reference, "nuntwist.sessions.delivery")
+    assert not resolves(reference, "nuntwist.core.sessions.delivery")
 
 
 def test_the_header_of_each_folder_names_all_its_modules() -> None:

@@ -1,7 +1,5 @@
 """The state of a node's role has one owner, and changes only through that owner's methods."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Plugins are found by their names, and checked against their interfaces."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock

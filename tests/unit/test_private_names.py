@@ -1,7 +1,5 @@
 """docs/dependencies.md lists the private names of libraries that the package uses."""
 
-from __future__ import annotations
-
 import inspect
 import pkgutil
 import re

@@ -1,7 +1,5 @@
 """The documents, .tac files and examples import only from the public modules."""
 
-from __future__ import annotations
-
 import re
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """A write runs the functions that docs/architecture.md lists, in the order of that list."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The ``twistd nundb`` plugin: its options, and the node's place in twistd's application."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

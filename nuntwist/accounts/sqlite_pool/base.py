@@ -4,8 +4,6 @@ Opening the database costs more than the queries for a token. Django's ``CONN_MA
 connection in each thread, which takes too much memory.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from queue import Empty, Full, LifoQueue
 from sqlite3 import Connection

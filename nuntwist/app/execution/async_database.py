@@ -1,7 +1,5 @@
 """The ``db`` of an ``async`` job: the Twisted client, with its requests run by its own node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Unpack
 
 from twisted.internet.defer import Deferred
@@ -16,7 +14,7 @@ from nuntwist.client import twisted
 from nuntwist.client.calls.options import Timed
 
 if TYPE_CHECKING:
-    from nuntwist.operations.in_process.local_driver import LocalDriver
+    from nuntwist.features.plugins.in_process.local_driver import LocalDriver
 
 
 class JobDatabase(twisted.Database):

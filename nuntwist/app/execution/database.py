@@ -1,7 +1,5 @@
 """The ``db`` of a job: the Python client, with its requests run by its own node."""
 
-from __future__ import annotations
-
 from typing import Unpack
 
 from nuntwist.app.execution.scheduling import (

@@ -1,7 +1,5 @@
 """What the runners of jobs and routes need from the place where plain ``def`` functions run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
@@ -12,7 +10,7 @@ from twisted.python.failure import Failure
 from nuntwist.app.execution.database import Database
 
 if TYPE_CHECKING:
-    from nuntwist.operations.in_process.local_driver import LocalDriver
+    from nuntwist.features.plugins.in_process.local_driver import LocalDriver
 
 MAX_ABANDONED: Final = 64
 """A function is not started while this many of its threads have outlived their runs."""

@@ -1,7 +1,5 @@
 """The calls that jobs and routes have beyond those of a client: ``schedule`` and ``cancel``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -14,7 +12,7 @@ from nuntwist.client.calls.arguments import checked_methods
 from nuntwist.client.calls.options import Timed
 from nuntwist.client.values.unset import encode_arguments
 from nuntwist.errors import CommandError
-from nuntwist.signatures.function import Function
+from nuntwist.features.jobs.signatures.function import Function
 
 type JobReference = Callable[..., object] | str
 type JobArguments = Mapping[str, object] | None

@@ -4,8 +4,6 @@ Each run has a daemon thread of its own, so a function that blocks delays neithe
 other functions, and does not keep the process from exiting.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from functools import partial
@@ -14,8 +12,8 @@ from twisted.python.failure import Failure
 
 from nuntwist.app.execution.database import Database
 from nuntwist.app.execution.executor import Execution, Executor, NotStarted
-from nuntwist.operations.core import Core
-from nuntwist.operations.in_process.local_driver import CallFromThread, ThreadDriver
+from nuntwist.core.core import Core
+from nuntwist.features.plugins.in_process.local_driver import CallFromThread, ThreadDriver
 
 
 class Threads(Executor):

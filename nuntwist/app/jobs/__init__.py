@@ -1,6 +1,6 @@
 """Runs the background jobs of an application on the primary, at least once.
 
-:mod:`nuntwist.jobs` declares and stores them. A *run* is one attempt at a job.
+:mod:`nuntwist.features.jobs` declares and stores them. A *run* is one attempt at a job.
 
 - ``runner``        starts the jobs that are due, and ends their runs
 - ``queue``         chooses the job that starts next
@@ -8,4 +8,5 @@
 - ``runs``          calls the function of a job
 - ``outcomes``      stores the start and the end of each run: retries, failures and repetitions
 - ``operations``    builds the runners; lists, retries and discards jobs for the admin
+- ``results``       what those operations return
 """

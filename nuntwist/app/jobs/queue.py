@@ -1,8 +1,6 @@
 """Decides which job starts next, so that the jobs of one client address or of one function cannot
 starve the others."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable
 from itertools import count, islice
@@ -11,7 +9,7 @@ from typing import Final, NamedTuple
 from sortedcontainers import SortedList
 
 from nuntwist.base.recent import Recent
-from nuntwist.jobs.definitions import MAX_RUNNING
+from nuntwist.features.jobs.definitions import MAX_RUNNING
 
 SLICE_JOBS: Final = 500
 """The number of jobs that are queued, become due or expire in one step."""

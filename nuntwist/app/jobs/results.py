@@ -1,13 +1,11 @@
 """The results of the operations that list functions and stored jobs."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec import Struct
 
-from nuntwist.database.jobs import JobState
-from nuntwist.operations.recent_errors import FunctionError
+from nuntwist.core.operations.recent_errors import FunctionError
+from nuntwist.model.jobs import JobState
 
 
 class FunctionView(Struct):

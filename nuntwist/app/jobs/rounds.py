@@ -6,8 +6,6 @@ the runner stores nothing until the jobs that it has last started, a *round*, ha
 waits little longer than a commit takes, because the round may contain a long job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The program of the application process. Only a node runs it."""
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import os

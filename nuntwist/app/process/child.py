@@ -1,7 +1,5 @@
 """Loads an application in the application process, and runs the tasks that the node sends."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import io

@@ -18,8 +18,6 @@ the node    ``pong``                              the application is loaded, and
 =========== ===================================== ==============================================
 """
 
-from __future__ import annotations
-
 import pickle
 import traceback
 from functools import lru_cache
@@ -28,7 +26,7 @@ from typing import Any, Final, NamedTuple
 from twisted.python.failure import Failure
 
 from nuntwist.base.error_reports import message_with_notes
-from nuntwist.operations.refused import Refused
+from nuntwist.core.operations.refused import Refused
 from nuntwist.server.children.code_changes import Sources
 
 LENGTH_BYTES: Final = 8

@@ -1,7 +1,5 @@
 """The node's side of one application process."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pickle

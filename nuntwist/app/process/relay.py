@@ -1,7 +1,5 @@
 """The driver behind the ``db`` of a run in the application process."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time
@@ -17,7 +15,7 @@ from nuntwist.client.files.chunks import ChunkRequest, ChunkResponse
 from nuntwist.client.requests import PendingRequest, Reply
 from nuntwist.client.values import Body
 from nuntwist.client.waiting import AbortCall, Start
-from nuntwist.operations.in_process.local_backend import (
+from nuntwist.features.plugins.in_process.local_backend import (
     CHUNK_TIMEOUT,
     LocalBackend,
     encode_params,

@@ -5,8 +5,6 @@ subprocesses that the run has started stay until then, because they may serve ot
 process pool does.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ A retired process takes runs until its replacement has loaded the application. S
 timeouts causes no pause, and never ends the runs of others.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, DeferredList

@@ -6,6 +6,6 @@
 - ``cursors``      encrypts the cursors of those pages
 - ``calls``        the operations ``read_call`` and ``watch_call``
 
-:mod:`nuntwist.sessions.query_results` finds the results that a write makes stale, and
-:mod:`nuntwist.watches.query_reruns` runs them again.
+:mod:`nuntwist.core.sessions.query_results` finds the results that a write makes stale, and
+:mod:`nuntwist.core.watches.query_reruns` runs them again.
 """

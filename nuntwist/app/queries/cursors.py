@@ -4,8 +4,6 @@ A cursor holds the key and the sort value of a row, which the function may have 
 AES-SIV hides them. It is deterministic, so all runs on all nodes return the same cursor for a row.
 """
 
-from __future__ import annotations
-
 import hmac
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from hashlib import blake2b
@@ -15,13 +13,13 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from msgspec import json
 
-from nuntwist.access.tokens.user_ids import proof_key
 from nuntwist.app.queries.pages import PageRequest
-from nuntwist.database.database import StoredDatabase
-from nuntwist.database.queries.field_index import pad_time
-from nuntwist.database.queries.query import IndexQuery
-from nuntwist.database.ranges import END, NEXT, Range
 from nuntwist.errors import wrong_parameters
+from nuntwist.model.access.tokens.user_ids import proof_key
+from nuntwist.model.database import StoredDatabase
+from nuntwist.model.queries.field_index import pad_time
+from nuntwist.model.queries.query import IndexQuery
+from nuntwist.model.ranges import END, NEXT, Range
 
 _BLOCK: Final = 128
 """A row is padded to a multiple of this many bytes, to hide its length."""

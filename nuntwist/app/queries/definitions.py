@@ -1,14 +1,12 @@
 """A function that an application has declared with ``@app.query``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
-from nuntwist.access.rules.templates import Template
 from nuntwist.client.values.generics import unaliased
-from nuntwist.signatures.arguments import Id
-from nuntwist.signatures.function import Function
+from nuntwist.features.jobs.signatures.arguments import Id
+from nuntwist.features.jobs.signatures.function import Function
+from nuntwist.model.access.rules.templates import Template
 
 
 class QueryFunction(Function):

@@ -5,8 +5,6 @@ as ``until``, so that neighbouring pages share a border that no write can move. 
 grows too large, its result ends before ``until``, and the client subscribes to the two parts.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Annotated, Final
 

@@ -1,7 +1,5 @@
 """A declared route: its path, its methods and its limits."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import re
@@ -10,14 +8,14 @@ from typing import Any, Final, TypedDict
 
 from msgspec import json
 
-from nuntwist.access.rules.parser import parse_rate
 from nuntwist.app.execution.database import Database
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.client.errors import NuntwistError
+from nuntwist.core.operations.refused import Refused
 from nuntwist.errors import CommandError
-from nuntwist.operations.refused import Refused
-from nuntwist.signatures.annotations import signature_of
-from nuntwist.signatures.arguments import Arguments
+from nuntwist.features.jobs.signatures.annotations import signature_of
+from nuntwist.features.jobs.signatures.arguments import Arguments
+from nuntwist.model.access.rules.parser import parse_rate
 
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 RESERVED: Final = (

@@ -1,7 +1,5 @@
 """Parses query strings and forms, with memory in proportion to their size."""
 
-from __future__ import annotations
-
 import re
 from binascii import unhexlify
 from collections.abc import Iterator
@@ -13,7 +11,7 @@ from werkzeug.exceptions import RequestEntityTooLarge
 from werkzeug.http import parse_options_header
 from werkzeug.sansio import multipart
 
-from nuntwist.operations.refused import Refused
+from nuntwist.core.operations.refused import Refused
 
 MAX_FIELDS: Final = 1_000
 """The maximum number of fields in a query string or a form, including files."""

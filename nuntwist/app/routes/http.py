@@ -4,8 +4,6 @@ Routes are public, so the origin of the request is not checked. But only the pag
 NUN_ALLOWED_ORIGINS get the CORS headers that let them read a response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import unquote
@@ -15,15 +13,19 @@ from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 from twisted.web.server import NOT_DONE_YET
 
-from nuntwist.access.policy import Principal
-from nuntwist.access.rules.visitor_policy import VisitorPolicy
-from nuntwist.access.tokens.login_throttle import address_of
-from nuntwist.access.tokens.user_ids import anonymous_secret
 from nuntwist.app.routes.matching import Endpoint
 from nuntwist.app.routes.messages import WITHOUT_BODY, Request, Response
 from nuntwist.app.routes.runner import Routes
 from nuntwist.base.fair_limiter import Overloaded
+from nuntwist.core.pipeline.registry import Registry
+from nuntwist.core.protocol.calls.call import Call
+from nuntwist.core.protocol.jsonrpc import methods
+from nuntwist.core.protocol.jsonrpc.parameters import LoginParams
 from nuntwist.errors import CommandError, Error, ErrorKind
+from nuntwist.model.access.policy import Principal
+from nuntwist.model.access.rules.visitor_policy import VisitorPolicy
+from nuntwist.model.access.tokens.login_throttle import address_of
+from nuntwist.model.access.tokens.user_ids import anonymous_secret
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.classic_commands import begins_with_command
 from nuntwist.net.http.handlers import HttpHandler
@@ -38,10 +40,6 @@ from nuntwist.net.http.responses import PLAIN_TEXT, cors_headers, refuse_for_now
 from nuntwist.net.http.rest_session import HttpExchange, Problem
 from nuntwist.net.http.router import FULL, is_rest_path, refuse_host, refuse_method
 from nuntwist.net.origins import FOREIGN_ORIGIN, Origins, sent_origin
-from nuntwist.pipeline.registry import Registry
-from nuntwist.protocol.calls.call import Call
-from nuntwist.protocol.jsonrpc import methods
-from nuntwist.protocol.jsonrpc.parameters import LoginParams
 
 FOREIGN_ROUTE_HOST: Final = (
     "routes do not respond to this host; name it with nun-db dev --allow-host, or in"

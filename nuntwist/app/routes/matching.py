@@ -1,7 +1,5 @@
 """Finds the route for the path and the method of a request."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 A request is parsed on demand, in the thread of its route. Werkzeug is imported only then.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
@@ -13,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, get_type_hints
 from msgspec import MsgspecError, json
 
 from nuntwist.client.values import MISSING, encode
-from nuntwist.database.json_errors import cause_of
-from nuntwist.operations.refused import Refused
-from nuntwist.signatures.results import ResultType
+from nuntwist.core.operations.refused import Refused
+from nuntwist.features.jobs.signatures.results import ResultType
+from nuntwist.model.json_errors import cause_of
 
 if TYPE_CHECKING:
     from werkzeug.datastructures import FileStorage

@@ -8,8 +8,6 @@
 Each application has a :mod:`nuntwist.base.fair_limiter` for its routes, apart from its jobs.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from functools import partial
@@ -19,14 +17,14 @@ from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
-from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.app.execution.executor import Execution, Executor, NotStarted, ProcessCrashed, Task
 from nuntwist.app.routes.matching import Endpoint, RouteTable
 from nuntwist.app.routes.messages import Request, Response
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
 from nuntwist.base.lifecycle import FeaturePart, wait_while
-from nuntwist.operations.in_process.local_driver import LocalDriver
+from nuntwist.features.plugins.in_process.local_driver import LocalDriver
+from nuntwist.model.access.rules.rate_limits import TokenBuckets
 from nuntwist.server.node import Node
 
 MAX_RUNNING: Final = 16

@@ -4,8 +4,6 @@ A full cache evicts nothing until it is reset. Otherwise a visitor could keep th
 by requesting many files in turn.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
@@ -14,7 +12,7 @@ from typing import Final
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from nuntwist.scheduling.scheduler import Scheduler
+from nuntwist.core.scheduling.scheduler import Scheduler
 
 CACHE_BYTES: Final = 4 << 20
 """Once the compressed files have this size, further files are sent uncompressed."""

@@ -9,8 +9,6 @@ client uses only one descriptor, its socket, as the connection limit assumes. If
 during the download, the connection is aborted, so that no client receives a mix of two versions.
 """
 
-from __future__ import annotations
-
 import mimetypes
 import os
 import re
@@ -27,6 +25,7 @@ from twisted.web.server import NOT_DONE_YET, Request
 
 from nuntwist.app.static.gzip_cache import MAX_FILE_BYTES, GzipCache
 from nuntwist.base.addresses import peer_name
+from nuntwist.core.scheduling.scheduler import Scheduler
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.downloads import (
     WRITE_BYTES,
@@ -40,7 +39,6 @@ from nuntwist.net.http.handlers import HttpHandler
 from nuntwist.net.http.request import HttpRequest, client_of, count_client
 from nuntwist.net.http.responses import refuse_for_now, wants_gzip
 from nuntwist.net.http.router import FULL, is_built_in
-from nuntwist.scheduling.scheduler import Scheduler
 
 INDEX: Final = "index.html"
 FALLBACK: Final = "200.html"

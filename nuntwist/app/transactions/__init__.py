@@ -7,5 +7,5 @@ retried like any other write.
 - ``calls``        the operation ``call``: who may call, the limits, and the result
 - ``fatal_calls``  refuses the retry of a call that has ended the process
 
-Transactions share :mod:`nuntwist.operations.context` with the commands of plugins.
+Transactions share :mod:`nuntwist.features.plugins.context` with the commands of plugins.
 """

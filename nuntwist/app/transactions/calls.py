@@ -1,34 +1,32 @@
 """The operation ``call``, which runs a transaction of an application, and the built-in transactions
 ``schedule_job`` and ``cancel_job``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Mapping
 from typing import Final
 
 from msgspec import Raw, json, structs
 from twisted.logger import Logger
 
-from nuntwist.access.policy import UNRESTRICTED, Policy
-from nuntwist.access.rules.definitions import KeyRule, Rate, Rules
-from nuntwist.access.rules.value_checks import Meter
-from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.app.application import App
 from nuntwist.app.transactions.fatal_calls import FatalCalls
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import FunctionTotals
-from nuntwist.database.json_values import to_text
+from nuntwist.core.operations.common import selected
+from nuntwist.core.operations.writes.plan import Author
+from nuntwist.core.protocol.calls.call import Needs, operation
+from nuntwist.core.protocol.calls.results import Written
+from nuntwist.core.sessions.session import Session
 from nuntwist.errors import CommandError, Error, ErrorKind, UsageError, shorten, wrong_parameters
-from nuntwist.jobs import records
-from nuntwist.operations.common import selected
-from nuntwist.operations.context.context import Context
-from nuntwist.operations.context.staged_writes import StagedWrites
-from nuntwist.operations.writes.plan import Author
-from nuntwist.protocol.calls.call import Needs, operation
-from nuntwist.protocol.calls.results import Written
+from nuntwist.features.jobs import records
+from nuntwist.features.jobs.signatures.function import Function
+from nuntwist.features.plugins.context.context import Context
+from nuntwist.features.plugins.context.staged_writes import StagedWrites
+from nuntwist.model.access.policy import UNRESTRICTED, Policy
+from nuntwist.model.access.rules.definitions import KeyRule, Rate, Rules
+from nuntwist.model.access.rules.value_checks import Meter
+from nuntwist.model.access.rules.visitor_policy import VisitorPolicy, rule_error
+from nuntwist.model.json_values import to_text
 from nuntwist.server.node import Node
-from nuntwist.sessions.session import Session
-from nuntwist.signatures.function import Function
 
 SLOW_SECONDS: Final = 0.1
 """A function call that takes longer than this many seconds is logged as slow."""

@@ -9,8 +9,6 @@ had exceeded its time limit. No Python code runs during a stuck C call, so a tim
 A clean stop removes the file, because a deployment may have corrected the function.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import mmap
 import os

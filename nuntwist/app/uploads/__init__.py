@@ -1,4 +1,5 @@
-"""Uploads and downloads of files. :mod:`nuntwist.files` stores them, and explains the terms.
+"""Uploads and downloads of files. :mod:`nuntwist.features.files` stores them, and explains the
+terms.
 
 - ``operations``  issues the tickets of uploads, and the URLs of downloads
 - ``quotas``      limits the bytes of files on the disk, from one address, and in one database

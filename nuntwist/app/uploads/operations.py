@@ -1,6 +1,5 @@
-"""The operations that issue upload tickets and download URLs; see :mod:`nuntwist.files`."""
-
-from __future__ import annotations
+"""The operations that issue upload tickets and download URLs; see
+:mod:`nuntwist.features.files`."""
 
 import hmac
 import mimetypes
@@ -13,31 +12,31 @@ from urllib.parse import quote
 
 from msgspec import Struct, json
 
-from nuntwist.access.policy import Action
-from nuntwist.access.rules import value_checks
-from nuntwist.access.rules.definitions import KeyRule, Rules
-from nuntwist.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.app.uploads.quotas import UploadQuotas
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
-from nuntwist.database.database import StoredDatabase
-from nuntwist.database.file_records import (
+from nuntwist.core.operations.common import selected
+from nuntwist.core.operations.writes.growth import Cost
+from nuntwist.core.operations.writes.plan import Author
+from nuntwist.core.operations.writes.writer import Writer
+from nuntwist.core.protocol.calls.call import Needs, operation
+from nuntwist.core.protocol.calls.requests import Write
+from nuntwist.core.protocol.calls.results import Written
+from nuntwist.core.sessions.session import Session
+from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
+from nuntwist.features.files.attachments import check_file, merge_upload, value_to_keep
+from nuntwist.features.files.signing import ticket_of, url_signature
+from nuntwist.model.access.policy import Action
+from nuntwist.model.access.rules import value_checks
+from nuntwist.model.access.rules.definitions import KeyRule, Rules
+from nuntwist.model.access.rules.visitor_policy import VisitorPolicy, rule_error
+from nuntwist.model.database import StoredDatabase
+from nuntwist.model.file_records import (
     CHECKSUM_PENDING,
     FileRecord,
     record_key,
     safe_name,
 )
-from nuntwist.database.json_values import to_text
-from nuntwist.errors import CommandError, ErrorKind, wrong_parameters
-from nuntwist.files.attachments import check_file, merge_upload, value_to_keep
-from nuntwist.files.signing import ticket_of, url_signature
-from nuntwist.operations.common import selected
-from nuntwist.operations.writes.growth import Cost
-from nuntwist.operations.writes.plan import Author
-from nuntwist.operations.writes.writer import Writer
-from nuntwist.protocol.calls.call import Needs, operation
-from nuntwist.protocol.calls.requests import Write
-from nuntwist.protocol.calls.results import Written
-from nuntwist.sessions.session import Session
+from nuntwist.model.json_values import to_text
 
 CHUNK_BYTES: Final = 1 << 20
 """The maximum size of one chunk of an upload."""

@@ -1,25 +1,23 @@
 """The quotas that a new upload must fit."""
 
-from __future__ import annotations
-
 import math
 from typing import Final, NoReturn
 
 from twisted.logger import Logger
 
-from nuntwist.access.rules.definitions import KeyRule, Rules
-from nuntwist.access.rules.visitor_policy import rule_error
 from nuntwist.app.uploads.unfinished import UnfinishedUploads
 from nuntwist.base.log_throttle import LogThrottle
-from nuntwist.database.database import StoredDatabase
-from nuntwist.database.file_records import (
+from nuntwist.errors import ALREADY_LOGGED, CommandError, ErrorKind, counted
+from nuntwist.features.files.sweep import DAY_SECONDS, SWEEP_SECONDS
+from nuntwist.model.access.rules.definitions import KeyRule, Rules
+from nuntwist.model.access.rules.visitor_policy import rule_error
+from nuntwist.model.database import StoredDatabase
+from nuntwist.model.file_records import (
     MIN_CHARGE,
     FileRecord,
     StoredFiles,
     network_of,
 )
-from nuntwist.errors import ALREADY_LOGGED, CommandError, ErrorKind, counted
-from nuntwist.files.sweep import DAY_SECONDS, SWEEP_SECONDS
 from nuntwist.server.node import Node
 
 FOLDER_QUOTA: Final = 4 << 30

@@ -6,8 +6,6 @@ from which the key that signs the tokens is derived. The checksums of the ZIP fo
 Accounts in PostgreSQL are converted to and from the same format.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import shutil

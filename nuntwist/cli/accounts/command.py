@@ -1,8 +1,6 @@
 """``nun-db accounts``: runs the accounts server, which needs the optional dependencies
 ``nuntwist[accounts]``."""
 
-from __future__ import annotations
-
 import os
 import sys
 

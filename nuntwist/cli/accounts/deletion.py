@@ -1,8 +1,6 @@
 """``nun-db accounts delete``. It first has a node remove the user's keys, and deletes the account
 last, so that an interrupted command can be repeated."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,8 +1,6 @@
 """Checks that the optional dependencies for accounts are installed. This is a separate module
 with few imports, because ``nun-db init`` uses it on every operating system."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 from nuntwist.cli.output import CliError

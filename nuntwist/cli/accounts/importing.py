@@ -1,8 +1,6 @@
 """``nun-db accounts import``. It writes to the database through Django, so it needs no running
 server, and only the settings that say where the accounts are."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

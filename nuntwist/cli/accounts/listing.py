@@ -1,8 +1,6 @@
 """``nun-db accounts list``. It reads the database itself, so it needs no running server, and
 only the settings that say where the accounts are."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Finds the accounts for a subcommand, in a directory or in PostgreSQL, and opens them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """``nun-db apply``: stores the rules of an application, and creates its database if necessary."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from dataclasses import replace
@@ -10,7 +8,6 @@ from pathlib import Path
 import click
 
 from nuntwist import client
-from nuntwist.access.rules import parser
 from nuntwist.app.folder import RULES_FILE
 from nuntwist.base.addresses import is_postgresql
 from nuntwist.cli.accounts.extra import require_postgres_extra
@@ -24,6 +21,7 @@ from nuntwist.cli.output import CliError, printable, remark, say
 from nuntwist.cli.python_client import admin, client_errors, sentence, when_replicated
 from nuntwist.cli.rule_lines import check_rules
 from nuntwist.cluster.shared_log.losses import REMEDY
+from nuntwist.model.access.rules import parser
 
 
 @click.command()

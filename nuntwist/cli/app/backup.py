@@ -5,8 +5,6 @@ with its files, and an ordinary backup of the accounts. A restore links the back
 directory, where the server finds it (:mod:`nuntwist.programs.serve.restore_request`).
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil
@@ -47,6 +45,7 @@ from nuntwist.cli.replaced import ARCHIVE, ReplacedData, options_to_undo
 from nuntwist.cli.restore_check import check_in_subprocess, has_node_started
 from nuntwist.cli.text_input import STANDARD
 from nuntwist.errors import NodeError
+from nuntwist.features.backups.references import References
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
     DISCARD_REPLACED,
@@ -59,7 +58,6 @@ from nuntwist.programs.serve.restore_request import (
 )
 from nuntwist.server.children import record
 from nuntwist.settings import DATA_FOLDER
-from nuntwist.storage.backups.references import References
 from nuntwist.storage.data_directory import LOCK_NAME, DiskFiles, is_lock_held, make_directory
 
 ACCOUNTS: Final = "accounts.zip"

@@ -1,7 +1,5 @@
 """Checks that ``nun-db restore-app --copy`` replaces nothing, whichever shell it is run in."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the rules in an application's folder."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nuntwist.app.folder import RULES_FILE

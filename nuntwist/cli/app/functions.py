@@ -1,7 +1,5 @@
 """Loads the functions of an application into a subcommand, with the variables of its ``.env``."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

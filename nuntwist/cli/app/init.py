@@ -1,7 +1,5 @@
 """``nun-db init``: writes a new application from a template."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

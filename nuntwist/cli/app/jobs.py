@@ -1,7 +1,5 @@
 """``nun-db jobs``: lists, retries and discards the stored jobs of an application."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final

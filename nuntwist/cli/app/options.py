@@ -1,7 +1,5 @@
 """The parameters that the commands for an application share."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -1,7 +1,5 @@
 """``nun-db pack``: the npm package, built from the JavaScript that is installed with nuntwist."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import json

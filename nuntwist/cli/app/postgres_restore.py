@@ -6,15 +6,12 @@ keeps instances from starting until everything is restored
 whatever an earlier one has left.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 from typing import IO, Final
 
-from nuntwist.access.rule_compatibility import NEEDS_BUCKET
 from nuntwist.accounts.config import PostgresLocation, postgres_location
 from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts import store
@@ -28,6 +25,7 @@ from nuntwist.cli.offline_restore import private_node
 from nuntwist.cli.output import CliError, interruptible, say
 from nuntwist.config import make_config
 from nuntwist.errors import NodeError
+from nuntwist.model.access.rule_compatibility import NEEDS_BUCKET
 from nuntwist.programs.serve.stored_set import StoredSet
 from nuntwist.server.children.record import FILE_NAME, ChildrenRecord, read_record, write_record
 from nuntwist.storage.data_directory import DiskFiles

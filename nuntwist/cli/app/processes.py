@@ -1,7 +1,5 @@
 """The child processes of ``nun-db dev``: the node, the accounts server and Vite."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

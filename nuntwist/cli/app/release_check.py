@@ -5,8 +5,6 @@ The node checks the values, so they are not transferred. This process checks the
 it has loaded the functions of the release.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from nuntwist import client
@@ -14,7 +12,7 @@ from nuntwist.app import App
 from nuntwist.cli.admin import check_change, warn_of_rules, warn_of_sizes
 from nuntwist.cli.output import CliError, printable, remark, say
 from nuntwist.errors import counted
-from nuntwist.jobs.inspection import find_mismatches
+from nuntwist.features.jobs.inspection import find_mismatches
 
 SHOWN_MISMATCHES: Final = 20
 """The maximum number of distinct reasons to print when stored jobs cannot run with the new

@@ -1,7 +1,5 @@
 """Describes the arguments and the results of functions as JSON Schemas."""
 
-from __future__ import annotations
-
 import dataclasses
 from importlib import import_module
 from typing import Any, get_args
@@ -10,7 +8,7 @@ from msgspec import Struct, UnsetType, json, structs
 
 from nuntwist.client.values.hints import Survey
 from nuntwist.client.values.models import Adapter, is_pydantic_type
-from nuntwist.signatures.arguments import Arguments
+from nuntwist.features.jobs.signatures.arguments import Arguments
 
 
 def arguments_schema(arguments: Arguments) -> dict[str, Any]:

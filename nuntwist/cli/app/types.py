@@ -3,8 +3,6 @@
 ``nuntwist/web/typed.ts`` applies these types to the calls of the JavaScript client.
 """
 
-from __future__ import annotations
-
 import json
 import tomllib
 from collections.abc import Iterable, Mapping
@@ -13,15 +11,15 @@ from typing import Any, Final
 
 import click
 
-from nuntwist.access.rules.definitions import KeyRule
-from nuntwist.access.rules.parser import parse
 from nuntwist.app import App
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.functions import load_functions
 from nuntwist.cli.app.signatures import arguments_schema, result_schema
 from nuntwist.cli.app.typescript import intersection, object_of, property_name, type_of, union
 from nuntwist.cli.output import CliError, say
-from nuntwist.signatures.function import Function
+from nuntwist.features.jobs.signatures.function import Function
+from nuntwist.model.access.rules.definitions import KeyRule
+from nuntwist.model.access.rules.parser import parse
 
 _HEADER: Final = "// Written by `nun-db types` from the rules and the functions. Do not edit it."
 

@@ -1,12 +1,10 @@
 """Translates JSON Schema into TypeScript. What it cannot express becomes ``unknown``."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any, Final
 
-from nuntwist.access.rules.schemas import Expansion
+from nuntwist.model.access.rules.schemas import Expansion
 
 _SCALARS: Final = {"integer": "number"}
 """The scalar types that have another name in TypeScript."""

@@ -1,8 +1,6 @@
 """Writes the Caddyfile, systemd units, settings and scripts that serve an application on a
 domain."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex
@@ -11,10 +9,10 @@ from typing import Final
 
 import click
 
-from nuntwist.access.rules import parser
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.app.options import database_option, folder_argument
 from nuntwist.cli.output import CliError, printable, say
+from nuntwist.model.access.rules import parser
 
 TEMPLATES: Final = Path(__file__).with_name("templates")
 DEFAULT_OUTPUT: Final = ".domain"

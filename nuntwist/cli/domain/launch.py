@@ -5,8 +5,6 @@ server's settings and a developer's ``.env``. systemd's ``EnvironmentFile=`` has
 logs the lines that it does not understand, with their secrets.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

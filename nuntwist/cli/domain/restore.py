@@ -1,7 +1,5 @@
 """``nun-db restore-server``: rebuilds a server from the nightly backups of its units."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

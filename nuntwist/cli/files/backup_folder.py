@@ -4,8 +4,6 @@ It is a file store. Ids are random and objects immutable, so the folder ignores 
 A folder inside the data directory only stages a backup, so it has hard links instead of copies.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time
@@ -26,11 +24,11 @@ from nuntwist.cli.archive_files import (
 from nuntwist.cli.output import remark, shown
 from nuntwist.cli.text_input import STANDARD
 from nuntwist.errors import StorageUnavailable
-from nuntwist.files.checksum import Checksum
-from nuntwist.files.stores import FileStore, FolderStore, open_store
+from nuntwist.features.backups.references import Reference, References
+from nuntwist.features.backups.selection import ArchivePass
+from nuntwist.features.files.checksum import Checksum
+from nuntwist.features.files.stores import FileStore, FolderStore, open_store
 from nuntwist.settings import Settings
-from nuntwist.storage.backups.references import Reference, References
-from nuntwist.storage.backups.selection import ArchivePass
 
 FOLDER_NAME: Final = "nun-backup-files"
 LOCK_SECONDS: Final = 600

@@ -3,8 +3,6 @@
 The bytes pass through the node, so the command line needs no access to the node's file store.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import re
@@ -21,9 +19,9 @@ from nuntwist.cli.classic_client import RemoteNode, batches, split_replies, word
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder, is_intact
 from nuntwist.cli.output import CliError, complain, progress, remark, shown
 from nuntwist.errors import NodeError, counted
-from nuntwist.files.checksum import Checksum
-from nuntwist.files.stores import NoRoom
-from nuntwist.storage.backups.references import Reference, References
+from nuntwist.features.backups.references import Reference, References
+from nuntwist.features.files.checksum import Checksum
+from nuntwist.features.files.stores import NoRoom
 
 RENEW_SECONDS: Final = 30.0
 """How often a backup renews its hold on the node's deletions, and its lock on the folder."""

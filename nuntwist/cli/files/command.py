@@ -1,7 +1,5 @@
 """The group of subcommands ``nun-db files``."""
 
-from __future__ import annotations
-
 import click
 
 from nuntwist.cli.files.deletion import adopt, purge

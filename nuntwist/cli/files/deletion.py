@@ -1,7 +1,5 @@
 """``nun-db files purge`` and ``adopt``."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,5 @@
 """``nun-db files upload`` and ``download``."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager

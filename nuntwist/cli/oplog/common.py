@@ -1,7 +1,5 @@
 """What the ``oplog`` commands share: the data directory, and how times and epochs are printed."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -1,7 +1,5 @@
 """``nun-db oplog stat`` and ``verify``: check the files of a data directory."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

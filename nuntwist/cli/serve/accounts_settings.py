@@ -1,7 +1,5 @@
 """Selects and checks the environment of the accounts server."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

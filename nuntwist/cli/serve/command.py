@@ -1,7 +1,5 @@
 """Checks the settings of ``nun-db serve``, and replaces the process with the restart loop."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import sys

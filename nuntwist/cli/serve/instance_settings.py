@@ -1,7 +1,5 @@
 """Checks the settings of an instance, before it connects to PostgreSQL."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

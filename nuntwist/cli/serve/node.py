@@ -3,8 +3,6 @@
 Its arguments are the URL at which this machine reaches it, and ``first`` or ``again``.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading
@@ -15,12 +13,12 @@ from typing import Any
 from twisted.application.service import Application
 from twisted.logger import globalLogBeginner
 
-from nuntwist.access.rules import parser
 from nuntwist.app.folder import RULES_FILE
 from nuntwist.cli.app.folder import checked_rules
 from nuntwist.cli.rule_lines import check_rules
 from nuntwist.cli.serve.accounts_settings import accounts_environment
 from nuntwist.errors import NodeError
+from nuntwist.model.access.rules import parser
 from nuntwist.programs.serve.accounts_supervisor import accounts_socket
 from nuntwist.programs.serve.restore_request import PROGRAM, RestoreRequest
 from nuntwist.programs.serve.served_node import ServePlan, single_node

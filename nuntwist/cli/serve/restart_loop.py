@@ -5,8 +5,6 @@ arguments are the node's command, to which it appends ``first`` or ``again``. Th
 input is a socket: the node writes to it when it is ready, and exits when it is closed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

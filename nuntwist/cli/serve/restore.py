@@ -3,8 +3,6 @@
 Its arguments, if any, are the command that replaces it afterwards.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

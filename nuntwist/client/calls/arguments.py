@@ -5,8 +5,6 @@ types silently: it sends the key ``b"a"`` as ``"YQ=="``. The annotations are the
 what a call takes, so a type checker and the running program refuse the same calls.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from annotationlib import Format
@@ -103,7 +101,9 @@ def _parameters(described: Any) -> dict[str, _Parameter]:
     # The result may name a type parameter of the method's class, which cannot be resolved here.
     hints = get_type_hints(described, format=Format.FORWARDREF)
     hints.pop("return", None)
-    options = inspect.isfunction(described) and inspect.getfullargspec(described).varkw
+    options = None
+    if inspect.isfunction(described):
+        options = inspect.getfullargspec(described, annotation_format=Format.FORWARDREF).varkw
     found = _parameters(get_args(hints.pop(options))[0]) if options else {}
     return {name: _Parameter(name, hint) for name, hint in hints.items()} | found
 
@@ -133,7 +133,8 @@ def check_value(name: str, hint: Any, value: object) -> object:
 def checked[Function: Callable[..., Any]](function: Function) -> Function:
     """Decorate a function so that each call checks its arguments against the type annotations. For
     the errors, see :func:`check_fields`."""
-    names = inspect.getfullargspec(function).args
+    # A signature would evaluate the annotations, which can wait until the first call.
+    names = function.__code__.co_varnames[: function.__code__.co_argcount]
     what = function.__qualname__.removesuffix(".__init__") + "()"
 
     def call(*args: object, **kwargs: object) -> Any:

@@ -4,8 +4,6 @@ A request costs much more than a small value, so consecutive writes are combined
 :mod:`nuntwist.client.requests` explains how each key still gets its own outcome.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final

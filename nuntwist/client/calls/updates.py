@@ -8,8 +8,6 @@ encoded again before the function sees it. The *new* text is the result of the f
 new text equals the base, the stored text is written.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, deque
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The calls of a ``Database`` that concern files."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Reads a stored file, holding one chunk in memory."""
 
-from __future__ import annotations
-
 import os
 import zlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Moves a file one chunk at a time, and resumes after a restart or a failover."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ An upload writes its key only when all bytes are sent. Until then, a later call 
 removes the key's file *supersedes* it, or else the upload would undo that call.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

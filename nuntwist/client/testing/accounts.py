@@ -1,7 +1,5 @@
 """Signs tokens as the accounts server does, so that tests need neither Django nor a mailed code."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import secrets

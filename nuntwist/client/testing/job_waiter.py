@@ -1,7 +1,5 @@
 """Waits for the background jobs of a test database, by polling the admin API."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from typing import Any, Final

@@ -3,8 +3,6 @@
 msgspec and the standard library would write that name twice, and Pydantic would drop one value.
 """
 
-from __future__ import annotations
-
 import json as standard_json
 import sys
 from collections import Counter

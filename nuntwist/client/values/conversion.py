@@ -4,8 +4,6 @@ A field under a name that its class does not read silently gets its default. A `
 that runs a second time may compute other values, such as a new id.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import deque
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ When msgspec decodes a dataclass, it leaves a default on the class, and so does 
 for a field with ``init=False``. The encoder reads only the instance, and would omit the field.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import marshal
 from collections.abc import Iterator

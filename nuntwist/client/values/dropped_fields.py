@@ -1,7 +1,5 @@
 """Reports fields that are lost because a type lacks them; see :mod:`nuntwist.client.mistakes`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final

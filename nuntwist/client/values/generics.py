@@ -1,7 +1,5 @@
 """Resolves type aliases, type variables and generic base classes in type hints."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import get_original_bases
 from typing import Any, TypeVar, get_args, get_origin

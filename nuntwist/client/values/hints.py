@@ -5,8 +5,6 @@ msgspec and Pydantic each ignore the constraints of the other, and those of any 
 recognised by the names of their modules and attributes, and are not imported.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Mapping
 from enum import Enum

@@ -4,8 +4,6 @@ msgspec and strict Pydantic refuse them for an ``int``, and their lax modes woul
 too. So a text that fails is decoded once more, with its whole numbers written as integers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final

@@ -1,8 +1,6 @@
 """Validates Pydantic types and generates their JSON Schema. Pydantic is imported only when a type
 hint needs it."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Sequence

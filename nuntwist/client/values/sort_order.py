@@ -4,8 +4,6 @@ The node compares the stored JSON, in which a ``Decimal`` or a ``timedelta`` is 
 ``"10"`` comes before ``"9.50"``. The check follows the path of ``order_by`` through a type hint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import timedelta
 from decimal import Decimal

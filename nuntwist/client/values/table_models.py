@@ -6,8 +6,6 @@ schema would not reach a nested model. The constructor is therefore wrapped. The
 only while nuntwist decodes a value, so the application's own use of the class is unchanged.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar

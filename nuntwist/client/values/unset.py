@@ -4,8 +4,6 @@ In a patch, the default of such a field would overwrite or remove a stored field
 would count as set in the model that the function receives, and the function may merge that model.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections import deque

@@ -5,8 +5,6 @@ write is lost, and then asks that member to stand for election. If no other memb
 able to write, the primary keeps its role.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.internet.defer import Deferred

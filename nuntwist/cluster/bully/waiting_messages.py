@@ -4,8 +4,6 @@ An election takes about a second, and is not reported. A longer wait is logged w
 remedy, then every ten minutes, and once more when it is over.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.logger import Logger, LogLevel

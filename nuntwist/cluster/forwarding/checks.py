@@ -5,18 +5,16 @@ another node, which may have other plugins or another version, so its arguments 
 here.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Container
 from typing import Final
 
 from nuntwist.cluster.forwarding.requests import decode_call
-from nuntwist.pipeline.registry import Registry
-from nuntwist.protocol.calls.call import Call, DeclaredOperation
-from nuntwist.protocol.calls.requests import Transaction, Write
-from nuntwist.protocol.classic.commands import BY_WORD, ArgumentKind
-from nuntwist.protocol.framing import is_text
+from nuntwist.core.pipeline.registry import Registry
+from nuntwist.core.protocol.calls.call import Call, DeclaredOperation
+from nuntwist.core.protocol.calls.requests import Transaction, Write
+from nuntwist.core.protocol.classic.commands import BY_WORD, ArgumentKind
+from nuntwist.core.protocol.framing import is_text
 
 _NUMBERS: Final = (ArgumentKind.VERSION, ArgumentKind.NUMBER)
 

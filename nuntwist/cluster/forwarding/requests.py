@@ -1,7 +1,5 @@
 """The messages that carry forwarded calls and their results between a secondary and the primary."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable
 from typing import Final
@@ -10,14 +8,14 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 from msgspec import MsgspecError, Struct, msgpack, structs
 
-from nuntwist.access.policy import Principal
 from nuntwist.cluster.peers.frames import PeerMessage
+from nuntwist.core.protocol.calls.call import Call, DeclaredOperation
+from nuntwist.core.protocol.calls.requests import Numbering, Transaction, Write
+from nuntwist.core.protocol.calls.results import WriteResult
+from nuntwist.core.sessions.audit import is_audited
+from nuntwist.core.sessions.session import Session
 from nuntwist.errors import Error
-from nuntwist.protocol.calls.call import Call, DeclaredOperation
-from nuntwist.protocol.calls.requests import Numbering, Transaction, Write
-from nuntwist.protocol.calls.results import WriteResult
-from nuntwist.sessions.audit import is_audited
-from nuntwist.sessions.session import Session
+from nuntwist.model.access.policy import Principal
 
 REQUEST_ITEMS: Final = 512
 """The maximum number of calls in one request. The primary runs that many in a few milliseconds."""
@@ -100,13 +98,13 @@ class Forward(PeerMessage):
     """A secondary asks the primary to run commands of the secondary's clients.
 
     :ivar session: the sender's id in the primary's idempotency table
-        (:mod:`nuntwist.pipeline.idempotency`); 0 asks for a new id.
+        (:mod:`nuntwist.core.pipeline.idempotency`); 0 asks for a new id.
     :ivar request: the sequence number of this request under that id.
     :ivar lowest: the number of the oldest pending request; earlier results may be discarded.
     :ivar items: the encoded calls, in order, each with its client.
     :ivar encrypted: whether the calls are encrypted; see :class:`RequestCipher`.
     :ivar is_heavy: whether the clients have recently used much CPU time, and so have a lower
-        priority (:mod:`nuntwist.scheduling.scheduler`).
+        priority (:mod:`nuntwist.core.scheduling.scheduler`).
     """
 
     session: int

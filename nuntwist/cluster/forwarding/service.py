@@ -7,8 +7,6 @@ the same on both nodes. A node that becomes primary runs its own pending request
 way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -17,10 +15,10 @@ from nuntwist.cluster.forwarding.executor import ForwardedCallExecutor
 from nuntwist.cluster.forwarding.forwarder import Forwarder, Items
 from nuntwist.cluster.forwarding.requests import Forward, Outcome, RequestCipher
 from nuntwist.cluster.peers.table import PeerConnection, Peers
-from nuntwist.database.catalogue import Catalogue
+from nuntwist.core.pipeline.pipeline import Pipeline
+from nuntwist.core.protocol.calls.results import WriteResult
 from nuntwist.errors import Error, ErrorKind, storage_unavailable
-from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.protocol.calls.results import WriteResult
+from nuntwist.model.catalogue import Catalogue
 
 WAIT_TIMEOUTS: Final = 1.0
 """How long a write waits for a primary, in election timeouts."""

@@ -10,8 +10,6 @@ The node may vote in elections meanwhile, because both the old and the new state
 committed entries that it has acknowledged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,10 +25,10 @@ from nuntwist.base.metrics import Counters
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.state_file import NAME, StagedState
 from nuntwist.cluster.full_sync.state_swap import StateSwap
-from nuntwist.commit.journal import Journal
-from nuntwist.database.catalogue import Catalogue
+from nuntwist.core.commit.journal import Journal
+from nuntwist.core.snapshots.snapshotter import Snapshotter
 from nuntwist.errors import StorageUnavailable
-from nuntwist.storage.snapshots.snapshotter import Snapshotter
+from nuntwist.model.catalogue import Catalogue
 
 _logger = Logger()
 

@@ -1,9 +1,7 @@
 """Messages of a full sync. Each carries the *number* of the epoch that the primary serves.
 
-The state is sent as an archive (:mod:`nuntwist.storage.backups.format`), in pieces of any size.
+The state is sent as an archive (:mod:`nuntwist.storage.archive_format`), in pieces of any size.
 """
-
-from __future__ import annotations
 
 from nuntwist.base.log_entry import Position
 from nuntwist.cluster.peers.frames import PeerMessage

@@ -12,8 +12,6 @@ full sync that is aborted before its installation (:mod:`nuntwist.cluster.full_s
 changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -32,8 +30,8 @@ from nuntwist.cluster.full_sync.messages import (
     SyncRequest,
 )
 from nuntwist.cluster.full_sync.state_file import StagedState
+from nuntwist.core.scheduling.scheduler import Scheduler
 from nuntwist.errors import CorruptData, StorageUnavailable
-from nuntwist.scheduling.scheduler import Scheduler
 
 RETRY_SECONDS: Final = 5.0
 """Seconds until a state that could not be installed is requested again."""

@@ -8,8 +8,6 @@ The log retains all entries after that index until the secondary replicates from
 connection is lost, or the log grows too long meanwhile, the full sync restarts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -28,11 +26,11 @@ from nuntwist.cluster.full_sync.messages import (
     SyncRequest,
 )
 from nuntwist.cluster.peers.frames import PeerMessage
-from nuntwist.commit.journal import Journal
-from nuntwist.database.catalogue import Catalogue
+from nuntwist.core.commit.journal import Journal
+from nuntwist.core.scheduling.scheduler import Scheduler
+from nuntwist.core.snapshots.backup import Backup
 from nuntwist.errors import StorageUnavailable
-from nuntwist.scheduling.scheduler import Scheduler
-from nuntwist.storage.backups.backup import Backup
+from nuntwist.model.catalogue import Catalogue
 
 PIECE: Final = 64 << 10
 """The number of bytes in one ``SyncData`` message. Encoding or loading that much takes about a

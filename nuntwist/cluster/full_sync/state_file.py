@@ -10,8 +10,6 @@ primary in the same way.
 Its first line has a checksum and the message ``SyncBegin`` in JSON. The archive follows.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
@@ -24,9 +22,9 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.base.file_access import Files, InThread
 from nuntwist.cluster.full_sync.messages import SyncBegin
-from nuntwist.database.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.errors import CorruptData, StartError
-from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, DatabaseHead
+from nuntwist.model.catalogue import ADMIN_NAME, Catalogue
+from nuntwist.storage.archive_format import ArchiveHead, ArchiveReader, DatabaseHead
 from nuntwist.storage.data_directory import COPIED_AT_ONCE, NEW, WriteBack, write_all
 from nuntwist.storage.oplog.segment import read_base, remove_log, segments_in
 

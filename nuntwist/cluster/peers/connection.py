@@ -17,8 +17,6 @@ the peer stops reading, the operating system closes the connection after the sil
 :mod:`nuntwist.cluster.peers.connection_manager` makes and accepts these connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -30,7 +28,6 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.base.addresses import in_short, peer_name
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.cluster.peers.frames import FrameError, FrameReader, Idle, PeerMessage, encode
@@ -41,6 +38,7 @@ from nuntwist.cluster.peers.handshake import (
     HandshakeStage,
     Peer,
 )
+from nuntwist.model.access.tokens.login_throttle import LoginThrottle
 from nuntwist.net.connection_slots import SlotPriority, slot_of
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.net.tls import error_text

@@ -15,8 +15,6 @@ a field with a default. A nested type must be a ``Struct`` for that, because a t
 length. Any other change needs a new :data:`nuntwist.cluster.peers.handshake.VERSION`.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import cache
 from typing import Any, Final, Union

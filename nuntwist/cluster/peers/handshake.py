@@ -32,8 +32,6 @@ The version comes first: a node of another version gets a clear refusal even if 
 has another format.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import random

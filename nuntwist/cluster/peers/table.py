@@ -13,18 +13,16 @@ same rules, so that they close the same connection:
   knows that the older one is dead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Set
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
 from twisted.logger import Logger
 
-from nuntwist.access.rule_compatibility import LACKS_BUCKET, NEW_SETTINGS
 from nuntwist.base.addresses import in_short
 from nuntwist.base.clock import IClock
 from nuntwist.cluster.peers.handshake import Peer
+from nuntwist.model.access.rule_compatibility import LACKS_BUCKET, NEW_SETTINGS
 
 CHECK_SECONDS: Final = 3600.0
 """Seconds between two checks that all nodes have the same state. A check takes about 1 s per
@@ -237,7 +235,7 @@ class ReplicaSetOptions:
 
 class Peers:
     """The connections of one node, and the primary as it knows it. Only its methods assign its
-    attributes. What this node itself may do is in :mod:`nuntwist.commit.node_state`.
+    attributes. What this node itself may do is in :mod:`nuntwist.core.commit.node_state`.
 
     :param me: the id of this node.
     :param on_in_sync: called when ``in_sync_with`` has changed.
@@ -245,7 +243,7 @@ class Peers:
     :ivar connections: the connections, by node id.
     :ivar handlers: the handler of each message class; see :meth:`register`.
     :ivar rule_settings: for each connected node, the newer settings of access rules that it
-        supports; see :mod:`nuntwist.access.rule_compatibility`.
+        supports; see :mod:`nuntwist.model.access.rule_compatibility`.
     :ivar epoch_number: the number of the current epoch.
     :ivar primary: the id of the primary of that epoch; None if there is none.
     :ivar in_sync_with: the id of the primary with whose log this node is in sync. It is this node's

@@ -10,8 +10,6 @@ A checkpoint also lists the latest epochs. A node uses them to check that its st
 history, even after the entries that it would compare have been trimmed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Final, NamedTuple
@@ -27,9 +25,9 @@ from nuntwist.cluster.full_sync.state_file import StagedState
 from nuntwist.cluster.services import ReplicaParts
 from nuntwist.cluster.shared_log.entries import PIECE, Contradiction, TimedLog, decode, encode
 from nuntwist.cluster.shared_log.follower import Follower
-from nuntwist.database.catalogue import Catalogue
+from nuntwist.core.snapshots.backup import Backup
 from nuntwist.errors import CorruptData, EngineUnavailable
-from nuntwist.storage.backups.backup import Backup
+from nuntwist.model.catalogue import Catalogue
 
 SLICE: Final = 64 << 10
 """Bytes of an archive that are written or loaded per reactor iteration: about 1 ms of work."""

@@ -13,8 +13,6 @@ A report outlasts its connection, or each restart of the original would make the
 never delays an ordinary failover, after which the engine has every commit.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 
@@ -25,7 +23,7 @@ from nuntwist.cluster.read_index import ReadIndexReply, ReadIndexRequest
 from nuntwist.cluster.shared_log.follower import Follower
 from nuntwist.cluster.shared_log.peer_statuses import PeerStatus
 from nuntwist.cluster.shared_log.secret import COPY_ADVICE
-from nuntwist.commit.replica_set import UnavailableReason
+from nuntwist.core.commit.replica_set import UnavailableReason
 
 STALE_SECONDS: Final = 10.0
 """For how long the engine may lack a reported commit. A failover of the engine takes less."""

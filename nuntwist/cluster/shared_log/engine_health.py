@@ -4,8 +4,6 @@ An engine that is *away* does not respond. An engine that *refuses* serves reads
 entry of this node, as when it is full or read-only.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from twisted.logger import Logger
@@ -14,7 +12,7 @@ from nuntwist.base.clock import IClock
 from nuntwist.base.metrics import Counters
 from nuntwist.cluster.shared_log.appender import REFUSED
 from nuntwist.cluster.shared_log.entries import WRITE_SECONDS
-from nuntwist.commit.replica_set import UnavailableReason
+from nuntwist.core.commit.replica_set import UnavailableReason
 
 MAX_REASONS: Final = 16
 """How many different reasons are logged during one outage."""

@@ -9,8 +9,6 @@ The engine identifies its entries by consecutive *numbers*. A *log index* refers
 log, as in the rest of the package; one engine entry can carry many log indexes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 from zlib import crc32

@@ -1,8 +1,6 @@
 """Opens the log store that NUN_OPLOG names: NATS, PostgreSQL or a plugin
 (docs/reference/plugins.md)."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Final
 

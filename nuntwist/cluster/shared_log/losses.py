@@ -12,15 +12,13 @@ Only a process that has once read an unmarked log to its end may store the marke
 may merely have been started with the wrong data directory, name or server.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
 from nuntwist.cluster.shared_log.entries import timed
-from nuntwist.commit.replica_set import UnavailableReason
+from nuntwist.core.commit.replica_set import UnavailableReason
 from nuntwist.errors import EngineUnavailable
 from nuntwist.interfaces import Engine
 

@@ -15,8 +15,6 @@ a slow step of the primary nor a failover of the engine deposes it. ``partitions
 node leads while nodes cannot reach each other.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque
@@ -57,7 +55,7 @@ from nuntwist.cluster.shared_log.partitions import SILENT_TIMEOUTS, Heartbeats, 
 from nuntwist.cluster.shared_log.peer_statuses import PeerStatus, PeerStatuses
 from nuntwist.cluster.shared_log.secret import OtherSecret, SetSecret
 from nuntwist.cluster.shared_log.slow_commits import SLOW_DRAIN_SECONDS, SlowCommits
-from nuntwist.commit.replica_set import UnavailableReason
+from nuntwist.core.commit.replica_set import UnavailableReason
 from nuntwist.errors import (
     NO_PRIMARY,
     CommandError,

@@ -7,8 +7,6 @@ message and the nodes subscribe to that subject, so they need no JetStream consu
 The client, nats-py, needs asyncio. It runs in a thread, so that the node keeps its own reactor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools

@@ -17,8 +17,6 @@ from. A node *claims* the role of primary by appending an entry.
 These rules affect only availability. Safety rests on the conditional append.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Set
 from typing import Final

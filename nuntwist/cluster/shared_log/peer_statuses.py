@@ -1,12 +1,10 @@
 """The status message that the nodes of a replica set on a shared log send each other."""
 
-from __future__ import annotations
-
 import math
 
 from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import Peers
-from nuntwist.commit.journal import Journal
+from nuntwist.core.commit.journal import Journal
 
 
 class PeerStatus(PeerMessage, tag="Standing"):  # The tag names the message on the wire.
@@ -19,7 +17,7 @@ class PeerStatus(PeerMessage, tag="Standing"):  # The tag names the message on t
     :ivar resigned: the last epoch in which the sender resigned as primary. Other nodes then take
         over without waiting for a timeout.
     :ivar rule_settings: the settings in access rules that the sender supports, among
-        :data:`nuntwist.access.rule_compatibility.NEW_SETTINGS`.
+        :data:`nuntwist.model.access.rule_compatibility.NEW_SETTINGS`.
     :ivar in_sync_set: the id of the sender's replica set if the sender is its primary or is in sync
         with that primary; otherwise 0.
     :ivar is_engine_slow: whether the sender's calls to the engine have been slow lately.

@@ -19,8 +19,6 @@ The table ``nuntwist_losses`` holds the marker of :mod:`nuntwist.cluster.shared_
 append checks it, and each read returns it, in the same statement.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import threading

@@ -13,13 +13,11 @@ write any verifier.
 An entry of release 1.0.0 has no verifier and admits every node; the next primary adds one.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
-from nuntwist.access.tokens.secrets import derive
 from nuntwist.cluster.shared_log.entries import EngineEntry
 from nuntwist.errors import StartError
+from nuntwist.model.access.tokens.secrets import derive
 
 VERIFIER_BYTES: Final = 8
 """The length in bytes of a verifier, the hash of the cluster secret in each entry of the shared

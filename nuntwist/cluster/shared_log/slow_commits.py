@@ -5,8 +5,6 @@ the primary take it for a stall, because a stalled node refuses reads and watche
 reconnect, and the next slow commit would refuse them again.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final
 
@@ -15,7 +13,7 @@ from twisted.logger import Logger
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.shared_log.engine_health import EngineHealth
 from nuntwist.cluster.shared_log.entries import CALL_SECONDS, WRITE_SECONDS, TimedLog
-from nuntwist.commit.stalls import Stalls
+from nuntwist.core.commit.stalls import Stalls
 
 SLOW_SECONDS: Final = 0.8
 """A call that takes this long is reported to the operator."""

@@ -4,8 +4,6 @@ The primary knows all nodes, because they connect to it. Any other node knows it
 primary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 
@@ -14,9 +12,9 @@ from twisted.internet.defer import Deferred
 from nuntwist.cluster.shared_log.member import SharedLogMember
 from nuntwist.cluster.shared_log.peer_statuses import PeerStatus
 from nuntwist.cluster.status import ReplicaSetStatus
-from nuntwist.commit.replica_set import UnavailableReason
+from nuntwist.core.commit.replica_set import UnavailableReason
+from nuntwist.core.protocol.calls.results import ReplicaSetView, ReplicaView
 from nuntwist.errors import CommandError
-from nuntwist.protocol.calls.results import ReplicaSetView, ReplicaView
 
 NO_MEMBERS: Final = b"a set on an engine has no list of members: start or stop that node"
 

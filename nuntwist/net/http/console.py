@@ -4,8 +4,6 @@ The Content-Security-Policy of the console allows only files of the node and con
 it forbids turning text into markup. So a script in a stored value cannot run.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 from importlib.resources import files

@@ -8,8 +8,6 @@ slowly, or has paused a video, holds at most one piece in the node.
 :mod:`nuntwist.net.connection_slots` limits how many downloads run at once.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ By default, treq follows redirects, decompresses and buffers without limit, and 
 only the headers. This module bounds all four. Certificates are verified against the system's CAs.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Any, Final
 from urllib.parse import urljoin, urlsplit
@@ -19,8 +17,8 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IResponse
 
 from nuntwist import __version__
-from nuntwist.access.tokens.openid import FetchError, may_follow
 from nuntwist.base.clock import cancel_timer
+from nuntwist.model.access.tokens.openid import FetchError, may_follow
 
 FETCH_SECONDS: Final = 5.0
 """The timeout for a whole fetch in seconds, including the DNS look-up and all redirects."""

@@ -3,8 +3,6 @@
 Until enough bytes have arrived, a request has a more general kind, and so misses a shortcut.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Enum
 from typing import Final, Literal

@@ -1,7 +1,5 @@
 """The base class of the HTTP handlers that the application layer adds to those of the database."""
 
-from __future__ import annotations
-
 from nuntwist.net.http.request import HttpRequest
 
 

@@ -4,8 +4,6 @@ A parsed header or query parameter takes about 200 bytes, however short its text
 is limited as well as the size of the head, and it is checked before they are parsed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 MAX_HEAD: Final = 16 << 10

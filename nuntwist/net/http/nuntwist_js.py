@@ -4,8 +4,6 @@ The client loads ``/nuntwist-cache.js`` when an application enables the cache. A
 imports ``/nuntwist-accounts.js``, which imports the client.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from importlib.resources import files

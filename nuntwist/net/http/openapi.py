@@ -5,8 +5,6 @@ over REST is added, including the commands of plugins. The query parameters are 
 ``QueryParams``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from importlib.resources import files
 from types import NoneType
@@ -14,11 +12,11 @@ from typing import Any, Final, Union, get_args, get_origin
 
 from msgspec import Raw, json, structs
 
-from nuntwist.operations.writes.write_kinds import KINDS
-from nuntwist.protocol.calls.requests import MAX_WRITES
-from nuntwist.protocol.jsonrpc.methods import Method
-from nuntwist.protocol.jsonrpc.parameters import Change, Numbered
-from nuntwist.protocol.jsonrpc.queries import QueryParams
+from nuntwist.core.operations.writes.write_kinds import KINDS
+from nuntwist.core.protocol.calls.requests import MAX_WRITES
+from nuntwist.core.protocol.jsonrpc.methods import Method
+from nuntwist.core.protocol.jsonrpc.parameters import Change, Numbered
+from nuntwist.core.protocol.jsonrpc.queries import QueryParams
 
 OPENAPI: Final = b"/v1/openapi.json"
 OPENAPI_HEADERS: Final = (

@@ -1,7 +1,5 @@
 """Helpers that write HTTP responses, and the headers that they share."""
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from collections.abc import Iterable
@@ -10,7 +8,7 @@ from typing import Final
 
 from twisted.web.server import NOT_DONE_YET, Request
 
-from nuntwist.protocol.compression import MAX_PLAIN, accepts_gzip, gzipped
+from nuntwist.core.protocol.compression import MAX_PLAIN, accepts_gzip, gzipped
 
 Headers = Iterable[tuple[bytes, bytes]]
 PLAIN_TEXT: Final = (

@@ -11,8 +11,6 @@ This module translates a request into a login and one call. ``rest_session`` run
 ``openapi`` describes the routes.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re
@@ -24,9 +22,17 @@ from msgspec import MsgspecError, Raw, ValidationError, json, structs
 from twisted.internet.defer import Deferred
 from twisted.web.server import Request
 
-from nuntwist.database.json_errors import cause_of, cause_with_key
-from nuntwist.database.json_values import to_json, to_text
+from nuntwist.core.pipeline.pipeline import Pipeline
+from nuntwist.core.pipeline.registry import Registry
+from nuntwist.core.protocol.calls.call import Call
+from nuntwist.core.protocol.calls.requests import Visitor, Write
+from nuntwist.core.protocol.jsonrpc import methods, watches
+from nuntwist.core.protocol.jsonrpc.parameters import Change, GetParams, LoginParams
+from nuntwist.core.protocol.jsonrpc.parser import call_of
+from nuntwist.core.protocol.jsonrpc.queries import QueryParams
 from nuntwist.errors import SHOWN, CommandError, ErrorKind
+from nuntwist.model.json_errors import cause_of, cause_with_key
+from nuntwist.model.json_values import to_json, to_text
 from nuntwist.net.http.request import count_client
 from nuntwist.net.http.responses import respond, tags_in
 from nuntwist.net.http.rest_session import (
@@ -37,14 +43,6 @@ from nuntwist.net.http.rest_session import (
     Problem,
     ResultStream,
 )
-from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.pipeline.registry import Registry
-from nuntwist.protocol.calls.call import Call
-from nuntwist.protocol.calls.requests import Visitor, Write
-from nuntwist.protocol.jsonrpc import methods, watches
-from nuntwist.protocol.jsonrpc.parameters import Change, GetParams, LoginParams
-from nuntwist.protocol.jsonrpc.parser import call_of
-from nuntwist.protocol.jsonrpc.queries import QueryParams
 
 ROOT: Final = b"/v1/db/"
 PREFLIGHT: Final = (

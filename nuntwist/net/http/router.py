@@ -5,8 +5,6 @@ origin is not allowed, and 429 if its address has too many connections. The hand
 application layer precede REST; see :mod:`nuntwist.net.http.handlers`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final
@@ -14,6 +12,7 @@ from typing import Any, Final
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 
+from nuntwist.core.pipeline.pipeline import Pipeline
 from nuntwist.errors import ErrorKind
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.http.classic_commands import CommandRequest, begins_with_command
@@ -26,7 +25,6 @@ from nuntwist.net.http.rest import PREFLIGHT as REST_PREFLIGHT
 from nuntwist.net.http.rest import RestApi
 from nuntwist.net.http.rest_session import Problem
 from nuntwist.net.origins import FOREIGN_HOST, FOREIGN_ORIGIN, NULL, Origins, sent_origin
-from nuntwist.pipeline.pipeline import Pipeline
 
 REST_HEADERS: Final = (
     (b"access-control-expose-headers", b"etag"),

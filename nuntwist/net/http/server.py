@@ -15,8 +15,6 @@ response depends on.
 When the node stops, idle connections are closed at once, and the others after their response.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property, partial
@@ -28,8 +26,13 @@ from twisted.web.http import HTTPChannel
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 
-from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.base.addresses import peer_name
+from nuntwist.core.pipeline.pipeline import Pipeline
+from nuntwist.core.scheduling.overload import should_skip_abandoned
+from nuntwist.core.scheduling.scheduler import SkippableTask
+from nuntwist.core.sessions.cpu_usage import HANDSHAKES, NEWCOMERS, CpuAccount, Task
+from nuntwist.core.sessions.session import Session
+from nuntwist.model.access.tokens.login_throttle import address_of
 from nuntwist.net.busy_response import busy_response, may_come_from_admin
 from nuntwist.net.connection import RateLimiter
 from nuntwist.net.connection_limits import OVERLOADED, ConnectionPolicy
@@ -44,11 +47,6 @@ from nuntwist.net.http.responses import plain_response
 from nuntwist.net.large_requests import NO_ROOM
 from nuntwist.net.timeouts import abort_if_abandoned, has_unread_input, is_quiet, unsent_bytes
 from nuntwist.net.tls import NO_TLS, TLS_SPOKEN, switch_protocol
-from nuntwist.pipeline.pipeline import Pipeline
-from nuntwist.scheduling.overload import should_skip_abandoned
-from nuntwist.scheduling.scheduler import SkippableTask
-from nuntwist.sessions.cpu_usage import HANDSHAKES, NEWCOMERS, CpuAccount, Task
-from nuntwist.sessions.session import Session
 
 PIECE: Final = 2048
 """The number of bytes passed to Twisted's parser at a time. It is small because the parser needs

@@ -1,17 +1,15 @@
 """Keeps ``nun-db serve`` from serving keys whose accounts were lost with a volume."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
-from nuntwist.access.rules.parser import rules_of
 from nuntwist.accounts.config import SQLITE_FILE
 from nuntwist.base.log_entry import INDEX
-from nuntwist.database.database import RULES_KEY
 from nuntwist.errors import StartError
+from nuntwist.model.access.rules.parser import rules_of
+from nuntwist.model.database import RULES_KEY
 from nuntwist.server.service import DatabaseService
 from nuntwist.server.service_parts import ServicePart
 

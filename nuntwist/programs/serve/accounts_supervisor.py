@@ -5,8 +5,6 @@ same time, and an early request or login waits for the server instead of failing
 sends a heartbeat every second, and is replaced if the heartbeats stop.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Mapping

@@ -8,8 +8,6 @@ An instance starts in this order, and is ready only at the end:
 4. It waits until the application's database has had rules. The primary stores the first ones.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import random
@@ -22,17 +20,17 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from nuntwist.access.rule_compatibility import NEEDS_BUCKET
-from nuntwist.access.rules import parser
 from nuntwist.app.folder import RULES_FILE
 from nuntwist.base.addresses import in_short
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.postgresql import lacks_connections
 from nuntwist.cluster.shared_log.kinds import open_engine
 from nuntwist.config import make_config
-from nuntwist.database.database import HAD_RULES_KEY
 from nuntwist.errors import CommandError, PostgresUnavailable, StartError
 from nuntwist.interfaces import Engine
+from nuntwist.model.access.rule_compatibility import NEEDS_BUCKET
+from nuntwist.model.access.rules import parser
+from nuntwist.model.database import HAD_RULES_KEY
 from nuntwist.programs.node_program import SignalHandlers
 from nuntwist.programs.serve.lost_writes import record_accepted_losses, set_aside_lost_writes
 from nuntwist.programs.serve.peer_port import PeerPort, external_address, open_peer_port

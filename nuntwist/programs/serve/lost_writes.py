@@ -4,8 +4,6 @@ Such data may have writes that the log in PostgreSQL lacks, so the node could no
 A file in the data directory records how many losses were accepted when the instance last started.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from twisted.logger import Logger

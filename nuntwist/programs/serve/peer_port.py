@@ -4,8 +4,6 @@ All instances have the same environment, so it cannot name their addresses. But 
 PostgreSQL, so the address from which each does so is very likely on a network that they share.
 """
 
-from __future__ import annotations
-
 import socket
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ The name of the folder is its state, and each change of state is a durable renam
 - ``finished``: the restore has succeeded or failed. The node removes the folder when it is ready.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Final

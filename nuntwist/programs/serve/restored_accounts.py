@@ -1,7 +1,5 @@
 """Switches to the accounts that a restore has unpacked."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nuntwist.accounts.config import DATA_FILES, PENDING

@@ -1,7 +1,5 @@
 """The node of ``nun-db serve`` on one machine, and the parts that instances share with it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket
@@ -10,10 +8,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from nuntwist.access.rules.definitions import Rules
 from nuntwist.app.layer import ApplicationPart, RulesDeployment
 from nuntwist.base.lifecycle import Timer
 from nuntwist.config import make_config
+from nuntwist.model.access.rules.definitions import Rules
 from nuntwist.programs.node_program import (
     ParentNotifier,
     PortAdvice,

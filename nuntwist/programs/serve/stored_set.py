@@ -8,8 +8,6 @@ A row in ``nuntwist_losses`` marks a loss of acknowledged writes, until an opera
 (:mod:`nuntwist.cluster.shared_log.losses`). Unlike the other marker, it never permits a restore.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -4,8 +4,6 @@ A node imports the application once, but each replacement of a child imports it 
 Such a child is reported and keeps running, because refusing it would stop all jobs and routes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import os

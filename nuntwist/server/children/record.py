@@ -4,8 +4,6 @@ The node's memory limit depends on them, and they depend on its application. An 
 needs the same limit, but does not load the application, and may not even know its folder.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Starts a Python module as a child of the node, logs its output, and stops it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Detects that another process of this node has stopped responding."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -7,8 +7,6 @@ process is clearly less loaded. The least loaded process always accepts.
 A published load expires unless it is renewed, so nobody waits long for a process that hangs.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import tempfile
@@ -20,12 +18,12 @@ from twisted.application.service import Service
 from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import IClock, cancel_timer
+from nuntwist.core.pipeline.registry import Registry
+from nuntwist.core.sessions.session import Session
 from nuntwist.errors import CommandError, ErrorKind
-from nuntwist.links.dialer import MAX_DELAY
+from nuntwist.features.links.dialer import MAX_DELAY
 from nuntwist.net.connection_slots import ConnectionSlots
 from nuntwist.net.fast_reactor import ACCEPTS
-from nuntwist.pipeline.registry import Registry
-from nuntwist.sessions.session import Session
 
 MAIN_PROCESS: Final = 0
 """The number of the main process. Workers are numbered from 1."""

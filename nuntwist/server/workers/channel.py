@@ -3,8 +3,6 @@
 Messages are pickled. That is safe here, because no other process can reach the socket.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable, Mapping
 from itertools import count
@@ -15,8 +13,8 @@ from twisted.internet.protocol import connectionDone
 from twisted.protocols.basic import Int32StringReceiver
 from twisted.python.failure import Failure
 
+from nuntwist.core.pipeline.dispatch import error_of
 from nuntwist.errors import CommandError, Error, ErrorKind
-from nuntwist.pipeline.dispatch import error_of
 
 MAX_WAITING: Final = 256
 """The maximum number of pending calls in one direction."""

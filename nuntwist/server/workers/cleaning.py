@@ -1,15 +1,13 @@
 """Extends ``oplog-clean`` to the logs and snapshots in the directories of the workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.operations.core import Core
-from nuntwist.sessions.session import Session
-from nuntwist.storage.snapshots.cleaning import clean_log, wait_until_visible
+from nuntwist.core.core import Core
+from nuntwist.core.sessions.session import Session
+from nuntwist.core.snapshots.cleaning import clean_log, wait_until_visible
 
 
 def clean_workers_too(core: Core, clean_workers: Callable[[int], Deferred[int]]) -> None:

@@ -5,25 +5,23 @@ about status, snapshots or the replica set must also act on the main process, wh
 receives them.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
 
-from nuntwist.access.policy import Principal
-from nuntwist.operations.admin.archives import Archives
-from nuntwist.operations.admin.cluster import Cluster
-from nuntwist.operations.admin.status import StatusOperations
-from nuntwist.operations.core import Core
-from nuntwist.operations.in_process.local_session import LocalSession
-from nuntwist.pipeline.registry import Registry
-from nuntwist.protocol.calls.call import Call
-from nuntwist.protocol.calls.requests import Concern
+from nuntwist.core.core import Core
+from nuntwist.core.operations.admin.cluster import Cluster
+from nuntwist.core.operations.admin.status import StatusOperations
+from nuntwist.core.operations.local_session import LocalSession
+from nuntwist.core.pipeline.registry import Registry
+from nuntwist.core.protocol.calls.call import Call
+from nuntwist.core.protocol.calls.requests import Concern
+from nuntwist.core.sessions.session import Session
+from nuntwist.features.backups.operations import Archives
+from nuntwist.model.access.policy import Principal
 from nuntwist.server.workers.channel import Channel
-from nuntwist.sessions.session import Session
 
 
 def relay_operations(registry: Registry, channel: Channel) -> None:

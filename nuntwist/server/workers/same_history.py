@@ -11,8 +11,6 @@ when both processes are serving, and it has reached a recent commit index of the
 keeps comparing, and exits if the logs diverge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -23,8 +21,8 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Epoch
+from nuntwist.core.core import Core
 from nuntwist.errors import CommandError
-from nuntwist.operations.core import Core
 
 START_SECONDS: Final = 0.05
 """How often a starting worker compares its log with that of the main process."""

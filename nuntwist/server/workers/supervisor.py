@@ -1,7 +1,5 @@
 """Starts the workers of a node, replaces those that end or hang, and stops them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Mapping, Sequence
@@ -16,9 +14,9 @@ from twisted.logger import Logger, LogLevel
 from nuntwist.base.addresses import worker_address
 from nuntwist.base.clock import IClock
 from nuntwist.config import NodeConfig
+from nuntwist.core.protocol.calls.results import WorkerView
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.net.http.monitoring import merged_metrics, worker_metrics
-from nuntwist.protocol.calls.results import WorkerView
 from nuntwist.server.children.code_changes import Sources, report_changed_sources
 from nuntwist.server.children.supervision import (
     MAX_DELAY,

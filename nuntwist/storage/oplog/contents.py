@@ -1,7 +1,5 @@
 """The read side of the log: its segments, its epochs and its entries."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

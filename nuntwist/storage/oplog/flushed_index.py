@@ -5,8 +5,6 @@ second wait for the disk, and whichever version survives a power cut is true, if
 file that cannot be read proves nothing. It must be removed before the log is shortened on purpose.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 from zlib import crc32

@@ -1,7 +1,5 @@
 """Finds the plugin that NUN_OPLOG_STRATEGY names (:class:`nuntwist.interfaces.IOplogKind`)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from nuntwist.interfaces import IOplog, IOplogKind, OplogSetup

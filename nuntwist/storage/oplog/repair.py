@@ -19,8 +19,6 @@ Every step leaves a log that is either valid, or damaged in a way that the remai
 interrupted repair is therefore completed by running it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace

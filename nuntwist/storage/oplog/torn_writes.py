@@ -6,8 +6,6 @@ so intact data may follow. As in the log of etcd, a record that fails its checks
 write* if its part of some sector is all zeros. So does a record within which the data ends.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from typing import BinaryIO, Final

@@ -6,21 +6,10 @@ all keys and of *deltas* with later changes. Both are stored in files called *pa
 of ``$admin``. A *storage* keeps the snapshots, on disk or in S3
 (:mod:`nuntwist.storage.snapshots.stores`).
 
-Life cycle of a snapshot:
+- ``contents``  chooses between a base and a delta, and lists the keys of each
+- ``stores/``   keep the snapshots
+- ``checks``    finds stored snapshots that were lost or damaged later
 
-1. :class:`~nuntwist.storage.snapshots.schedule.Schedule` starts a round: after
-   ``NUN_DECLUTTER_INTERVAL``, when the log has grown by a quarter of its limit, or as a retry.
-2. :class:`~nuntwist.storage.snapshots.snapshotter.Snapshotter` reads each database in slices, one
-   per reactor iteration, while clients continue to read and write.
-3. It writes a delta, or sometimes a new base. The keys come from a point-in-time view
-   (:mod:`nuntwist.database.view`), so the snapshot is consistent without the log.
-4. It waits until all writes in the snapshot are committed and the log is flushed, and only then
-   commits the snapshot. A snapshot therefore never contains a write that the log may lose.
-5. The log removes the segments that all snapshots cover. ``cleaning`` removes all of them on
-   request.
-
-:mod:`nuntwist.storage.snapshots.checks` finds stored snapshots that were lost or damaged later.
-At startup, :mod:`nuntwist.storage.recovery` loads the snapshots and replays the log after them.
-
-Read ``snapshotter`` first, then ``contents``, ``schedule`` and ``stores/``.
+:mod:`nuntwist.core.snapshots` takes the snapshots. At startup, :mod:`nuntwist.storage.recovery`
+loads them and replays the log after them.
 """

@@ -12,8 +12,6 @@ Any damage has the same remedy: a round becomes due, and writes a new base of th
 A storage that a plugin provides is not checked.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """Lets a test await Deferreds, and needs pytest-twisted only if one of them has not fired yet."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Coroutine
 from functools import cached_property, wraps

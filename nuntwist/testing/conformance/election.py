@@ -1,7 +1,5 @@
 """The test suite of ``IElection``."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection, Sequence
 from functools import partial

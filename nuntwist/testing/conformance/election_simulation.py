@@ -4,8 +4,6 @@ It has no real nodes. A log is only the position of its end, which a primary adv
 its secondaries. The safety rules of ``IElection`` are checked whenever a node reports a primary.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """Interrupts the blocking code of a plugin at a chosen step, with an error or as a crash."""
 
-from __future__ import annotations
-
 import errno
 import inspect
 import sys

@@ -3,8 +3,6 @@
 The tests run on the real reactor, so they need pytest-twisted.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections.abc import Awaitable, Callable, Iterator

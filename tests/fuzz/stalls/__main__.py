@@ -3,8 +3,6 @@
 The exit status is 1 if any is found.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from time import monotonic

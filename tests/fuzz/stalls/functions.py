@@ -1,8 +1,6 @@
 """Functions that pass a client's arguments to the methods of their context, so that the stall
 search can call those methods with extreme input."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from nuntwist.app import App, Context, Id, QueryContext

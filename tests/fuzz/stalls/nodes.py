@@ -3,8 +3,6 @@
 The scheduler therefore slices and pauses work as it does in a real node, while idle time is free.
 """
 
-from __future__ import annotations
-
 import resource
 import sys
 from collections import Counter

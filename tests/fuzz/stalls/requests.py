@@ -1,7 +1,5 @@
 """Generates requests from a method's parameter types, and keys and values from the rules."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import cache
@@ -11,7 +9,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect
 
-from nuntwist.database.queries.array_index import MAX_ELEMENTS
+from nuntwist.model.queries.array_index import MAX_ELEMENTS
 from tests.fuzz.stalls.functions import APP
 from tests.fuzz.stalls.scenarios import METHODS, TEMPLATES, Flood, Scenario
 

@@ -1,7 +1,5 @@
 """Plays one scenario in a process of its own, so that its memory can be measured."""
 
-from __future__ import annotations
-
 import gc
 import re
 import signal
@@ -16,7 +14,7 @@ import msgspec
 
 from nuntwist.base.heap import tune_heap
 from nuntwist.cluster.peers.table import Timing
-from nuntwist.protocol.framing import frame
+from nuntwist.core.protocol.framing import frame
 from nuntwist.testing import PASSWORD, UPGRADE, USER
 from tests.fuzz.stalls.functions import FUNCTION_RULES
 from tests.fuzz.stalls.nodes import Nodes, Peak, Socket, peak_resident

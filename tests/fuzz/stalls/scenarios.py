@@ -1,7 +1,5 @@
 """Turns a seed into a scenario. The seed ``7.3`` is the scenario ``7`` after the mutation ``3``."""
 
-from __future__ import annotations
-
 import tomllib
 from dataclasses import dataclass, replace
 from random import Random

@@ -4,8 +4,6 @@ It plays random scenarios, and enlarges those that come closest to a limit. A sc
 a limit is played again, and reported if it does so twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Final

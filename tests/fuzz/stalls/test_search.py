@@ -1,15 +1,13 @@
 """Checks that the stall search detects slow code and memory leaks that are planted in a node."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 from typing import Any
 
 import pytest
 
+from nuntwist.core.scheduling.scheduler import Scheduler
 from nuntwist.net.websocket import WebSocketProtocol
-from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.testing import MemoryNode
 from tests.fuzz.stalls import nodes, run, search
 from tests.fuzz.stalls.functions import APP

@@ -1,8 +1,6 @@
 """The forms of the accounts server in each browser, on a slow line and under a strict Content
 Security Policy."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import time

@@ -1,7 +1,5 @@
 """Each browser accepts the compressed messages and the pings of a large view over TLS."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """With ``persist``, the last result of a query function shows offline, to its own user only."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

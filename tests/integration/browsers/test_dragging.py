@@ -4,8 +4,6 @@ One short case runs by default, and ``make campaign`` runs all for 30 s each. Wi
 ``ARGS="-n 0 -s"``, each prints its figures.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Iterator

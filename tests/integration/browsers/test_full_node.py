@@ -1,7 +1,5 @@
 """Each browser tells its page that the node is full. Browsers treat close codes differently."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A function call from a browser runs once, even if the tab closes before the response."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """An uploaded file never runs on the origin of the application."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.browsers.webdriver import Browser

@@ -1,7 +1,5 @@
 """A visitor keeps its user, outbox and cache when node addresses or browser storage change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

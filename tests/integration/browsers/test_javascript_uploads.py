@@ -1,7 +1,5 @@
 """``upload`` and ``fileUrl`` of the JavaScript client, from another origin, in each browser."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

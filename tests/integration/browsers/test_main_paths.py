@@ -1,8 +1,6 @@
 """Common use in each browser: the tutorial's first page, reloading it while the node is down, and
 signing in to the console."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An open page recovers without a reload from wrong rules and from a missing database."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The example page of docs/guide/shared-text.md, tested with restores and a failover."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Writes in the outbox run once and in order when storage fails or the user leaves the page."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A page with accounts whose browser believes that it is online, while nothing responds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """``init``, ``dev``, ``apply`` and ``--app``. test_install.py tests them with a browser."""
 
-from __future__ import annotations
-
 import re
 import signal
 import socket

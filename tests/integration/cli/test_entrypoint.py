@@ -1,7 +1,5 @@
 """Behind the entry point of the images, no command runs a server without a volume."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``nun-db import --firebase`` with rules, run in this process against a real node."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

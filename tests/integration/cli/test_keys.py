@@ -1,7 +1,5 @@
 """The subcommands that use the Python client, run in this process against one real node."""
 
-from __future__ import annotations
-
 import io
 import json
 import subprocess

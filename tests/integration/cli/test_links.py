@@ -1,7 +1,5 @@
 """``nun-db link`` and ``nun-db conflicts``, run in this process against two real nodes."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

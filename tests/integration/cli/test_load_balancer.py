@@ -1,7 +1,5 @@
 """Each subcommand that contacts a node, through a load balancer in front of three instances."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """``apply --check``, and the recipe of docs/guide/migrations.md under a concurrent writer."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event

@@ -1,7 +1,5 @@
 """``nun-db`` in a process of its own, against real nodes, TLS included."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import shlex

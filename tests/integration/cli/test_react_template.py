@@ -1,7 +1,5 @@
 """``nun-db init --template react`` and ``nun-db pack`` create a project that Vite can build."""
 
-from __future__ import annotations
-
 import json
 import re
 import tarfile

@@ -1,7 +1,5 @@
 """``nun-db serve`` as a process, and in the image that the generated Dockerfile builds."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The page of each template keeps typed text, explains refusals, and shows and deletes notes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing

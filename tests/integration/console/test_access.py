@@ -1,7 +1,5 @@
 """The Access view of the console, in Chromium."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.client import Admin, Forbidden, Invalid, RateLimited, TooLarge, connect

@@ -1,7 +1,5 @@
 """The examples in the console's Connect view run unchanged, whatever the database's rules."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

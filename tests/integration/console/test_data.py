@@ -1,7 +1,5 @@
 """The Data and Live views of the console, in Chromium. Each test has its own database."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path
@@ -10,7 +8,7 @@ from typing import Any
 import pytest
 
 from nuntwist.base.log_entry import KEY, VALUE
-from nuntwist.storage.backups.import_sources import read_lines
+from nuntwist.features.backups.import_sources import read_lines
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark

@@ -1,7 +1,5 @@
 """The file of a key in the console's editor, in Chromium."""
 
-from __future__ import annotations
-
 from io import BytesIO
 from pathlib import Path
 

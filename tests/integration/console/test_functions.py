@@ -1,7 +1,5 @@
 """The Functions view of the console, in Chromium."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.error import HTTPError

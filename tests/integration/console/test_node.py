@@ -1,7 +1,5 @@
 """The Node view of the console, in Chromium."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The console claims nothing that it does not know."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The console's sign-in, first visit and security policy, in Chromium."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The console offers only tokens that are in force, and discards no new token unasked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.browsers.browser import browser as browser  # a fixture

@@ -1,7 +1,5 @@
 """The console discards no typed text unasked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

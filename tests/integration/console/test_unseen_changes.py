@@ -1,7 +1,5 @@
 """No action of the console overwrites or removes a change that the operator has not seen."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

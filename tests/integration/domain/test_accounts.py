@@ -1,7 +1,5 @@
 """The accounts server with the team chat behind Caddy: attacks, and use in a browser."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import shutil

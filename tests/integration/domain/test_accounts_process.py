@@ -1,7 +1,5 @@
 """``nun-db accounts`` as a process: startup, logging, cleanup of sessions, backup and shutdown."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sqlite3

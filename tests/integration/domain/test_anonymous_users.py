@@ -1,7 +1,5 @@
 """An application with anonymous users gets accounts, as docs/guide/accounts.md describes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The files that ``nun-db domain`` writes, tested without systemd, Docker or a real domain."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import ssl

@@ -1,7 +1,5 @@
 """The manual's edits of the Caddyfile of ``nun-db domain``: for a CDN, and for Next.js."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

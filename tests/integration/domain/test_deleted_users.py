@@ -1,7 +1,5 @@
 """A deletion in the generated application stops the user's other devices at once."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import threading

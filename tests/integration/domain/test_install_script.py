@@ -3,8 +3,6 @@
 The script runs only up to its first change of the machine, which a stub turns into an exit.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

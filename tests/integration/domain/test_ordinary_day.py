@@ -9,8 +9,6 @@ photos and reloads, and no lesson after the deployment. Only the full day has th
 the wedding and the dashboard.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import ssl

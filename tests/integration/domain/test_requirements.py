@@ -1,7 +1,5 @@
 """``activate-release`` compares a release's line for nuntwist with the installed package."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Races of the accounts, in one server on SQLite and between two servers on PostgreSQL; and what
 else differs on PostgreSQL."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """A mail server that never responds, as behind a hosting provider's firewall."""
 
-from __future__ import annotations
-
 import socket
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Slow clients wait in Caddy and the node, and never hold a connection of the accounts server."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import struct

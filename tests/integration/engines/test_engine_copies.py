@@ -3,8 +3,6 @@
 Every copy has the credentials of the original and can reach it, but is given none of its addresses.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

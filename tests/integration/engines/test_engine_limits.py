@@ -1,7 +1,5 @@
 """Real nodes whose engine (the external store of their log) serves reads but refuses appends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Two runbooks of docs/operations/engine-runbooks.md: moving data, and nginx in front of several
 replica sets."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The first replica set of docs/operations/engines.md, pasted into a shell block by block."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

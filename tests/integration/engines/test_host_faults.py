@@ -1,7 +1,5 @@
 """Instances heal themselves when a host fails. docs/reference/instances.md has the results."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

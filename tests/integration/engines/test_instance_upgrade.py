@@ -4,8 +4,6 @@ also go back to that release.
 They hold 100,000 keys, and serve jobs, over 200 clients of their release, and a signed-in page.
 """
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """``nun-db serve`` as instances on PostgreSQL: their start, the release command, and moving."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import socket

@@ -1,7 +1,5 @@
 """How deploy/postgres/Caddyfile selects among instances, which are small fakes here."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import sys

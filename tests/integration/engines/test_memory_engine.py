@@ -1,7 +1,5 @@
 """The simulator's in-memory engine passes the same conformance tests as the real engines."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.internet import reactor

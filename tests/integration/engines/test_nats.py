@@ -1,7 +1,5 @@
 """The NATS JetStream engine on real servers: conformance, settings, authentication, failover."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

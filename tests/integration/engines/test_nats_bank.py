@@ -3,8 +3,6 @@
 No injected fault may lose a write or apply it twice.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections.abc import Iterator

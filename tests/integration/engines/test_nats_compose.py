@@ -1,7 +1,5 @@
 """The services of deploy/nats/compose.yaml, run as local processes instead of containers."""
 
-from __future__ import annotations
-
 import re
 import socket
 from contextlib import ExitStack

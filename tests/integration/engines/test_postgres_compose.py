@@ -1,7 +1,5 @@
 """The services of deploy/postgres/compose.yaml, run as local processes, with a browser."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The PostgreSQL engine, which stores the log of a replica set, tested with real servers."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import queue

@@ -1,7 +1,5 @@
 """``sslrootcert=system`` verifies a real PostgreSQL with the authorities that Python trusts."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 from collections.abc import Iterator

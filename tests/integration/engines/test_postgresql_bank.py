@@ -1,7 +1,5 @@
 """A bank workload on real nodes and PostgreSQL with a standby: no write is lost or repeated."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

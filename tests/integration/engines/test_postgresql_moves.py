@@ -1,7 +1,5 @@
 """An instance whose host name for PostgreSQL moves, on purpose or by mistake, and the runbooks."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

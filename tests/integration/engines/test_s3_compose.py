@@ -1,7 +1,5 @@
 """The S3 server of deploy/postgres/compose.yaml, run with the command lines of that file."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """The guides' promises about checkpoints, an engine that has lost entries, and cluster secrets."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The packed npm package, bundled by the common bundlers and run in a browser."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

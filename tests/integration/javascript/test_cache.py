@@ -3,8 +3,6 @@
 Most cases are in ``cache_in_browser.mjs`` beside this file. Each test has a storage of its own.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

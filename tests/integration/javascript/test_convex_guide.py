@@ -1,7 +1,5 @@
 """Runs the application of docs/guide/convex.md, and the calls in its table of reads and writes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

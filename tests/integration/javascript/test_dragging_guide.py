@@ -1,7 +1,5 @@
 """Follows docs/guide/dragging.md in Chromium, with two users and their mice."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Runs the client calls and the data import of docs/guide/firebase.md, with its access rules."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess
@@ -16,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from nuntwist.access.tokens.user_ids import escaped
 from nuntwist.client import connect
+from nuntwist.model.access.tokens.user_ids import escaped
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark

@@ -1,7 +1,5 @@
 """Vitest, Jest and service workers work with the templates as the manual says."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

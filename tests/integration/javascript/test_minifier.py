@@ -1,7 +1,5 @@
 """The node minifies the client with rjsmin, which is no parser. A real one checks the result."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs the scripts in this folder, which test the JavaScript client in Node.js with real nodes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 Most cases are in ``module_in_browser.mjs`` beside this file, and each runs in its own page.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

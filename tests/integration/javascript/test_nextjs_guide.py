@@ -3,8 +3,6 @@
 Next.js is large, so it has its own lock file in the folder ``nextjs``.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

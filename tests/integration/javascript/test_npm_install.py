@@ -1,7 +1,5 @@
 """The contents of the npm package, its README, and its installation beside old peers."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """The JavaScript client's outbox in Chromium, with a real node. Each test has an empty profile."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ All tests share that one installation. They cover the hooks for React, the colle
 TanStack DB, and the examples of the guide.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

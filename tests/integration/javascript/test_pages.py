@@ -1,7 +1,5 @@
 """The pages of the tutorial, the guides and the examples, in a real browser with real nodes."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Clients in Chromium with a real replica set of three nodes, during network partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs rights.test.mjs: the JavaScript client gains and loses rights on a real node."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """With the output of ``nun-db types``, TypeScript accepts valid calls and rejects invalid ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nuntwist.cli import main

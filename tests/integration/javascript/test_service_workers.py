@@ -1,7 +1,5 @@
 """The service workers of the guide and the examples show their copy while a download is slow."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import suppress

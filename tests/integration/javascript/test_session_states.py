@@ -1,7 +1,5 @@
 """Runs session_states.test.mjs: every call of the JavaScript client in every state of a session."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """In Chromium, a page that is offline shows its own writes, and asks before it loses one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import closing

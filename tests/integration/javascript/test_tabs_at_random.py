@@ -1,7 +1,5 @@
 """Offline tabs lose no write under random faults of the tabs, the network and the node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

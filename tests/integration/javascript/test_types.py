@@ -1,7 +1,5 @@
 """The static checks of the JavaScript: types, lint and format."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

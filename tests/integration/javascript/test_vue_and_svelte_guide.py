@@ -3,8 +3,6 @@
 One project has the files of both frameworks, and a page for each of them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``nuntwist/yjs`` in the packed npm package, with the rules and the example of its guide."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,8 +1,6 @@
 """The tutorial's board runs unchanged in three deployments: a single node, nodes with an external
 log store (an engine), and two linked sites."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

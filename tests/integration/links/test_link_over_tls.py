@@ -1,7 +1,5 @@
 """A link over TLS between a real node and a real replica set."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

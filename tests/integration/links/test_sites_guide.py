@@ -1,7 +1,5 @@
 """The shell commands and the Python program of docs/guide/sites.md, run on two real nodes."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

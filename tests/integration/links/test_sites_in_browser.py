@@ -1,7 +1,5 @@
 """``make demo-sites``: two linked nodes, each with the board open in a real browser."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Real sockets for names with several addresses, and for IPv4 and IPv6 on one port."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

@@ -1,7 +1,5 @@
 """The Python client at a full node: the admin gets in, and others learn why they do not."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Admission of connections to a real node: timeouts, proxies, and certificates of other nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

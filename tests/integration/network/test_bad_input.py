@@ -1,7 +1,5 @@
 """No input from a client crashes a real node, changes forbidden data, or leaks memory."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import random

@@ -6,8 +6,6 @@ imitation includes the clients' weaknesses: a client that assumes that the next 
 fails at once if the node sends an extra message.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """Classic commands from a page of another origin, in a real browser."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.browsers.browser import browser as browser  # a fixture

@@ -4,8 +4,6 @@ The test runs this module as a program, which hosts the nodes with the collector
 program counts the connection objects that are still alive after each case.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import json

@@ -1,7 +1,5 @@
 """``permessage-deflate`` between a worker with TLS and the WebSockets of Chromium and Node."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

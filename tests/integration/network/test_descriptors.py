@@ -3,8 +3,6 @@
 Clients therefore cannot use up the descriptors that the node needs for its log files.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack, suppress
 from pathlib import Path

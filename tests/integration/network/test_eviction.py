@@ -1,8 +1,6 @@
 """At its connection limit, a real node makes room by closing connections from the IP address that
 has the most of them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -1,7 +1,5 @@
 """``FastTransport`` on real sockets: ordering, full buffers, closing, and a node without it."""
 
-from __future__ import annotations
-
 import select
 import socket
 import sys
@@ -18,10 +16,10 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
+from nuntwist.core.sessions.session import takes_nothing
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.fast_reactor import FastPort, FastTransport
 from nuntwist.net.listeners import ListeningReactor, limit_socket_buffers
-from nuntwist.sessions.session import takes_nothing
 from nuntwist.testing import MemoryNode
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import OK, no_trace_of_trouble

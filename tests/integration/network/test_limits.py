@@ -1,7 +1,5 @@
 """The limits on connections and on failed logins, and the audit file, on a real node."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -1,7 +1,5 @@
 """The nginx configuration of the documentation, with a real nginx and a page in a real browser."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A real node responds as its OpenAPI document says, whatever schemathesis sends."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

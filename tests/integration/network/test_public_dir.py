@@ -1,7 +1,5 @@
 """A download from the public directory costs a real node only a socket and a small buffer."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

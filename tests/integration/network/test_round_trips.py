@@ -1,7 +1,5 @@
 """How many round trips a page in Chromium waits for live data, including the handshakes of TCP."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ The first row runs by default, and ``make campaign`` runs all. With ``ARGS="-n 0
 its figures.
 """
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

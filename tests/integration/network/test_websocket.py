@@ -1,7 +1,5 @@
 """Real WebSocket connections: framing, closing, fan-out, slow readers and the handshake."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import selectors
@@ -13,10 +11,10 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.base.metrics import Counters
-from nuntwist.protocol.classic.encoding import LINES
-from nuntwist.sessions.delivery import Delivery
-from nuntwist.sessions.identity import SessionIdentity
-from nuntwist.sessions.session import Session
+from nuntwist.core.protocol.classic.encoding import LINES
+from nuntwist.core.sessions.delivery import Delivery
+from nuntwist.core.sessions.identity import SessionIdentity
+from nuntwist.core.sessions.session import Session
 from tests.support.inputs.compression import OFFER, upgrade
 from tests.support.processes.fixtures import Start
 from tests.support.processes.harness import (

@@ -1,7 +1,5 @@
 """Whatever a plain job or a route does, its node keeps its process and its epoch."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

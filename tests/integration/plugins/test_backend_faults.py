@@ -1,7 +1,5 @@
 """Storages and logs of plugins in a real node: with workers, with mistakes, and when they hang."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 
@@ -14,7 +12,7 @@ import os, threading
 from twisted.plugin import IPlugin
 from zope.interface import implementer
 from nuntwist.interfaces import IElectionKind, IOplogKind, ISharedLogKind, IStorageKind
-from nuntwist.operations import hanging_calls
+from nuntwist.core.operations import hanging_calls
 from nuntwist.plugins import DiskFiles, DiskStorage, FileOplog
 
 hanging_calls.HANG_SECONDS = 1.0

@@ -1,7 +1,5 @@
 """The package in ``examples/backends``, installed by pip: in its suites, and in real nodes."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Jobs that block or fork do not take real nodes down."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

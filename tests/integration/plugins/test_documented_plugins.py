@@ -1,7 +1,5 @@
 """The example plugins of docs/reference/plugins.md, run in real nodes."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A transaction that cannot be interrupted ends its node once, and is then refused."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Calls take effect once, and their jobs run, when a real primary is killed or paused."""
 
-from __future__ import annotations
-
 import random
 import re
 import signal

@@ -1,7 +1,5 @@
 """No argument of an anonymous call hangs a real node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The jobs of a real node survive ``kill -9``, and ``nun-db jobs`` manages them."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

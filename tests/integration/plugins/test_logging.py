@@ -1,7 +1,5 @@
 """What an application logs reaches the server log, from the main process and from a worker."""
 
-from __future__ import annotations
-
 import gzip
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The code of an application cannot hang a node that owns its process, or delay its exit."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager

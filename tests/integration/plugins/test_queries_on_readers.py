@@ -1,7 +1,5 @@
 """A reader and its worker run query functions themselves, and serve them over TLS."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from urllib.request import urlopen

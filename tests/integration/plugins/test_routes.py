@@ -1,7 +1,5 @@
 """A route runs in whichever real process receives its request."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """A node on the storage of docs/reference/plugins.md is copied, moved and repaired."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress

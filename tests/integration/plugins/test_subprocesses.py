@@ -1,7 +1,5 @@
 """An abandoned run loses the subprocess for which it waits, and no other."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 

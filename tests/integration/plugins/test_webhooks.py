@@ -1,7 +1,5 @@
 """The package in ``examples/webhooks``, installed by pip, in real nodes."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

@@ -1,7 +1,5 @@
 """The team chat of ``examples/chat``, built and used by three users in Chromium."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

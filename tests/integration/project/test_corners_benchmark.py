@@ -1,7 +1,5 @@
 """The scenarios of the group ``js-corners`` run, and report CPU time."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack

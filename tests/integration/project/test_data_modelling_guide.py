@@ -1,7 +1,5 @@
 """Follows the guide to data modelling in a browser."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The demos start, print an address that works, and leave nothing behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

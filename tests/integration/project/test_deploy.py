@@ -4,8 +4,6 @@ The commands and the environment come from the files. Only paths, ports and host
 :mod:`tests.integration.project.test_install` tests the guide's installation steps.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

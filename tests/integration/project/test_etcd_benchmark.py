@@ -1,7 +1,5 @@
 """The load generator's gRPC calls, checked against what a real etcd has done."""
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

@@ -1,7 +1,5 @@
 """``make demo`` in a real browser: the gallery, dragging, and the picture of the board."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The benchmark of clicks measures through its lines. A busy machine only lengthens the times."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any

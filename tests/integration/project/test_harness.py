@@ -1,7 +1,5 @@
 """Tests of the harness for real nodes: port allocation, the network switch, and test retries."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -5,8 +5,6 @@ because it is in the repository. The dependencies come from the package index (o
 they do for a user, so a dependency that is missing from pyproject.toml is noticed.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The make targets that select tests with TESTS, and mutants with SINCE."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

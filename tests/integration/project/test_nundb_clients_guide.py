@@ -1,7 +1,5 @@
 """The first steps of the guide to classic clients, as a reader pastes them."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Follows the README as its reader does. Only the ports of the replica set are changed."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

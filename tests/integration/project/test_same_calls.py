@@ -1,7 +1,5 @@
 """A call means the same in JavaScript, Python, ``context``, REST and the command line."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess
@@ -18,7 +16,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from nuntwist.client import NuntwistError, connect
-from nuntwist.protocol.jsonrpc.parameters import Change
+from nuntwist.core.protocol.jsonrpc.parameters import Change
 from tests.support.processes.command_line import nun_db, url
 from tests.support.processes.harness import LIMIT, Process
 

@@ -1,7 +1,5 @@
 """The rules, the functions and the page of docs/guide/streaming.md, run together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The steps of the tutorial, and the first lines of JavaScript, as a reader follows them."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

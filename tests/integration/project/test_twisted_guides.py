@@ -1,7 +1,5 @@
 """Follows the guides to twistd, plugins and embedding, with their commands unchanged."""
 
-from __future__ import annotations
-
 import re
 import sys
 import tomllib

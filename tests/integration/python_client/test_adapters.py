@@ -1,7 +1,5 @@
 """The three adapters of the Python client, on real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Clients count and watch while primaries are killed or frozen."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

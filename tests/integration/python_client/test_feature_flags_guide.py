@@ -1,7 +1,5 @@
 """Follows docs/guide/feature-flags.md, with Gunicorn and a node that is stopped and started."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

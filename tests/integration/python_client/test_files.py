@@ -1,7 +1,5 @@
 """Files in the application process and across a restart, on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

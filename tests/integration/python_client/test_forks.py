@@ -1,7 +1,5 @@
 """What a forked child does with the connections of its parent, in each adapter."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The fixtures ``nuntwist_db`` and ``nuntwist_app``, mostly run in a separate pytest process."""
 
-from __future__ import annotations
-
 import re
 import socket
 import subprocess

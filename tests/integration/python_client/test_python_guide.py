@@ -1,7 +1,5 @@
 """The code of docs/guide/python.md and the examples in Python, run as a user runs them."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import subprocess

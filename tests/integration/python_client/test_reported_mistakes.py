@@ -1,7 +1,5 @@
 """The fixtures warn of likely mistakes in the node, the application process and the test."""
 
-from __future__ import annotations
-
 import warnings
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A replica set whose nodes authenticate each other with certificates (NUN_PEER_CA)."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import socket

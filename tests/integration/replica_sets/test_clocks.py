@@ -1,7 +1,5 @@
 """Jumps of the wall clock on running nodes, simulated with libfaketime, cause no election."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import time

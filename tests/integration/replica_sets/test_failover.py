@@ -1,7 +1,5 @@
 """The primary of a real replica set is killed or shut down while clients write to every node."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Iterator

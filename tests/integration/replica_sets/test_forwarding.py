@@ -1,7 +1,5 @@
 """Every node of a real replica set accepts writes, and no failover makes a write run twice."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

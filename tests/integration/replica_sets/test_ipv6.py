@@ -1,7 +1,5 @@
 """A replica set on a private network that has only IPv6, whose members know each other by name."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

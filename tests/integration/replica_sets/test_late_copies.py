@@ -1,7 +1,5 @@
 """A frozen secondary forwards the first attempt of a call after its retry has had a response."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

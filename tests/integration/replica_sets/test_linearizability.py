@@ -4,8 +4,6 @@ The write concern is ``majority``, and reads are linearizable. ``NUNTWIST_HISTOR
 random choices of a run (see docs/test-suite.md).
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -1,7 +1,5 @@
 """Network partitions between real nodes, made with network namespaces and firewalls."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

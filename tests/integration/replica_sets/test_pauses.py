@@ -1,7 +1,5 @@
 """Real nodes that are paused with SIGSTOP, and then resume unaware of the time that has passed."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

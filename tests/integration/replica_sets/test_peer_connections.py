@@ -1,7 +1,5 @@
 """Peer connections on real sockets: connecting, partitions, refusals and TLS."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import random
@@ -38,12 +36,12 @@ from nuntwist.cluster.peers.connection_manager import (
     ConnectionManager,
 )
 from nuntwist.cluster.peers.handshake import Peer
+from nuntwist.core.sessions.session import GONE, takes_nothing
 from nuntwist.net.connection_limits import ConnectionPolicy
 from nuntwist.net.listeners import ListeningReactor
 from nuntwist.net.tcp import TcpFactory, TcpProtocol
 from nuntwist.net.timeouts import LINGER_SECONDS
 from nuntwist.server.peer_endpoint import peer_endpoint
-from nuntwist.sessions.session import GONE, takes_nothing
 from nuntwist.testing import MemoryNode
 from tests.support.inputs.certificates import Authority
 from tests.support.processes.harness import Lines

@@ -4,8 +4,6 @@ A reader is a node that never becomes the primary. The tests run both with the b
 election and with an external log store (an engine).
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator
@@ -70,7 +68,7 @@ class Told:
 
 told = Told()
 """
-SETUP = "from nuntwist.operations import presence; presence.NODE_SECONDS = 1.0"
+SETUP = "from nuntwist.core.operations import presence; presence.NODE_SECONDS = 1.0"
 
 
 @dataclass

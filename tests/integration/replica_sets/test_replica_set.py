@@ -1,7 +1,5 @@
 """A replica set of three real nodes: forming, failover, full sync and merging."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``nun-db status`` fails for nodes that a typo keeps apart."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.processes.command_line import url

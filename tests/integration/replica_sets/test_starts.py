@@ -1,7 +1,5 @@
 """Starts of real nodes, alone and all at once, and a replica set on a slow network."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -5,8 +5,6 @@ The previous release comes from the history of the repository. JavaScript client
 of the nodes' first release write, call a function and watch during the whole change.
 """
 
-from __future__ import annotations
-
 import shutil
 from contextlib import ExitStack
 from pathlib import Path

@@ -4,8 +4,6 @@ The attacks are those of ``python -m benchmarks --only attacks``, at a small siz
 the responses and the stability of the replica set. The benchmark measures the delays.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Real nodes announce lost and gained rights: over TLS, on a worker and through a secondary."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

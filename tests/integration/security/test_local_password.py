@@ -1,7 +1,5 @@
 """The admin of a node without credentials has the local password, and not NunDB's default."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

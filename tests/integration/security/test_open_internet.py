@@ -4,8 +4,6 @@ All tests share one replica set and one browser. Each attack is made both with r
 the JavaScript client in a browser, through the primary and through a secondary.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import subprocess

@@ -1,8 +1,6 @@
 """A real worker process enforces the access rules: ``require`` conditions, token claims and
 bans."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

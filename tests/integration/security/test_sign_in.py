@@ -1,7 +1,5 @@
 """Fetches from hostile servers on real sockets, and sign-in with a real OpenID provider."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import json
@@ -23,7 +21,7 @@ from twisted.internet.threads import deferToThread
 from websockets.sync.client import connect
 
 from nuntwist import __version__
-from nuntwist.access.tokens.openid import FetchError
+from nuntwist.model.access.tokens.openid import FetchError
 from nuntwist.net.http.fetch import MAX_DOCUMENT, fetch
 from tests.support.memory_nodes.rules import QA
 from tests.support.npm import link_packages

@@ -1,7 +1,5 @@
 """The fuzzer that searches for stalls over real connections detects bugs planted in a node."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from tests.fuzz.stalls.run import MAX_STEP, MAX_UNCOUNTED, Outcome

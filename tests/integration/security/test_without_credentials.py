@@ -1,8 +1,6 @@
 """A node without credentials accepts only web pages from localhost, on every entry point. So
 does a node with NunDB's well-known password."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from pathlib import Path

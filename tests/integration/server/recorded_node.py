@@ -4,8 +4,6 @@ The arguments are the kind, and the qualified names of the functions to report a
 Child processes and PostgreSQL are fakes, so that a run is fast and its order is always the same.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

@@ -1,7 +1,5 @@
 """A node whose log or audit file is blocked keeps serving, can stop, and counts dropped lines."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

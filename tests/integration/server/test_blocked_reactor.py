@@ -1,7 +1,5 @@
 """An embedded node names the code that blocks its reactor."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each TLS listener sends the intermediate certificates, so a client needs only the root."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import ssl

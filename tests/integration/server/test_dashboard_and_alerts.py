@@ -1,7 +1,5 @@
 """The dashboard and alerts in deploy/monitoring are valid, and match the metrics of a node."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The database works in a process that cannot import the application layer."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Nodes that a program builds in Python share its process with other services."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

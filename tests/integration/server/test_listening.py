@@ -4,8 +4,6 @@ A node that cannot start prints the reason in one sentence, exits with status 1,
 data directory.
 """
 
-from __future__ import annotations
-
 import datetime
 import os
 import re

@@ -1,7 +1,5 @@
 """The metrics port of a real node responds even when the node is at its connection limit."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 

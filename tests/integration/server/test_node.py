@@ -1,7 +1,5 @@
 """A real node follows the protocol: recorded conversations, pipelining, half-close, secrets."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import threading

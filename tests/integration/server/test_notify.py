@@ -1,7 +1,5 @@
 """The notifications that a node sends to systemd through NOTIFY_SOCKET."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

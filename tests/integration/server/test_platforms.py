@@ -1,7 +1,5 @@
 """macOS and Windows, simulated by hiding system APIs, and the cleanup after a killed test run."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

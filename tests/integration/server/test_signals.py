@@ -1,7 +1,5 @@
 """Shutdown of a real node: it finishes pending commands, accepts no new clients, and exits 0."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import signal

@@ -1,7 +1,5 @@
 """With the default settings, a node with little memory refuses writes before it runs out."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

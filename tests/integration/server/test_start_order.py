@@ -1,7 +1,5 @@
 """Each kind of node starts and stops in the order of one table."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

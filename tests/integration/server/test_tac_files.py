@@ -1,7 +1,5 @@
 """The examples in ``tac/`` run under twistd, with only their ports changed."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import signal

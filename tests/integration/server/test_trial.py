@@ -1,7 +1,5 @@
 """An embedded node runs under ``trial``, Twisted's own test runner."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

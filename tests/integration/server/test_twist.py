@@ -1,7 +1,5 @@
 """``twist nundb`` as a real process."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

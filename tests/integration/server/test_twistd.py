@@ -1,7 +1,5 @@
 """``twistd nundb`` and the .tac file as real processes: log format, errors and exit status."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

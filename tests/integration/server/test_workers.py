@@ -1,7 +1,5 @@
 """A node with workers, in real processes."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

@@ -1,7 +1,5 @@
 """Backups, restores, exports and imports between real nodes, as a user does them."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -13,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.storage.backups.format import DatabaseHead
-from nuntwist.storage.backups.validation import entry
+from nuntwist.features.backups.validation import entry
+from nuntwist.storage.archive_format import DatabaseHead
 from tests.support.cases import CAMPAIGN
 from tests.support.inputs.archives import archive_of
 from tests.support.processes.command_line import CREDENTIALS, NUN_DB, Ended, is_refused, nun_db, url

@@ -3,8 +3,6 @@
 The disk is a small tmpfs. Shell functions stand in for Docker, and run its commands directly.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

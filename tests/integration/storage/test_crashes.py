@@ -3,8 +3,6 @@
 ``docs/test-suite.md`` explains how the test works, and how to repeat or prolong a run.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -1,7 +1,5 @@
 """The log, the snapshots and the file layer on a real disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -5,8 +5,6 @@ writer must be the result of its first N commands, where N is at least the numbe
 no acknowledged write is lost, and none is applied out of order, twice or in part.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Files move from a folder into S3 by a backup, and copies of that node delete none of them."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from pathlib import Path

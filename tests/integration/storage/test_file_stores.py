@@ -1,7 +1,5 @@
 """Files on real nodes, in a folder and on SeaweedFS: crashes, workers, a failover, and refusals."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from itertools import count
 from pathlib import Path
@@ -10,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from nuntwist.files.stores import FileStore
-from nuntwist.files.stores.s3 import S3Store
+from nuntwist.features.files.stores import FileStore
+from nuntwist.features.files.stores.s3 import S3Store
 from nuntwist.storage.snapshots.stores.s3 import connect
 from tests.support.conformance.file_stores import DATA, ID, MIB, FileStoreTests, fill
 from tests.support.file_transfers import RULES, call, download, finish, origin, put, upload
@@ -27,7 +25,7 @@ from tests.support.servers.s3 import BUCKET, KEY_ID, SECRET, Seaweed, objects_un
 
 KILL_AT = """
 import os
-from nuntwist.files.stores import folder
+from nuntwist.features.files.stores import folder
 flush = folder.{function}
 def kill(argument):
     if os.path.exists({trigger!r}):

@@ -1,7 +1,5 @@
 """Real nodes on a file system of 16 MiB that becomes full."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

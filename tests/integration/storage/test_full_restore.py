@@ -1,7 +1,5 @@
 """Restores of a node whose data is at its memory limit."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The recipe for a lost volume in docs/operations/lost-volume.md, with snapshots in S3."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A whole application comes back unaided after its machine has lost power."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

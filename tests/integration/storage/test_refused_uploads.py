@@ -1,14 +1,12 @@
 """The exit status of ``nun-db status`` while S3 refuses the writes of a real node."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from secrets import token_hex
 from urllib.error import HTTPError
 
 import pytest
 
-from nuntwist.files.stores.s3 import S3Store
+from nuntwist.features.files.stores.s3 import S3Store
 from tests.support.file_transfers import RULES, call, origin, put
 from tests.support.processes.command_line import CREDENTIALS, nun_db
 from tests.support.processes.fixtures import Start

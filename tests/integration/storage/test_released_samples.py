@@ -3,8 +3,6 @@
 tests/recorded/releases/README.md describes the samples.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from hashlib import sha256

@@ -4,8 +4,6 @@ Only the time in the examples is replaced, and ``systemctl start`` starts the no
 test is named after the heading of its runbook, which the first test checks.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Nodes that store their snapshots in a real S3 server, which the tests delay, cut off and kill."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """A node stops although its bucket accepts connections and never responds."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing
 from http.client import HTTPConnection

@@ -4,8 +4,6 @@ The copies have the credentials of production, and can reach it. ``make campaign
 Those for instances are in ``engines/test_engine_copies.py``.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from itertools import product

@@ -3,8 +3,6 @@
 A folder stands in for each machine, and the test does the work of systemd and the load balancer.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

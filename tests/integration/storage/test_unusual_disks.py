@@ -1,7 +1,5 @@
 """A real node on a disk that hangs or cannot flush a directory, and on a copy of a running node."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys
@@ -22,7 +20,7 @@ from tests.support.processes.replica_set import Nodes
 
 HANGING = """
 import os, time
-from nuntwist.commit import log_health
+from nuntwist.core.commit import log_health
 log_health.HUNG_SECONDS = 2
 def fdatasync(descriptor, flush=os.fdatasync):
     while os.path.exists("hang"):

@@ -11,8 +11,6 @@ connects to another node after a while::
 Subclasses decide which commands to send, and check the responses.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final

@@ -10,8 +10,6 @@ At the end all conflicts are resolved, and the log is checked
 (:mod:`tests.simulation.conflict_checks`).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The adapter that runs the core of the Python client in the simulated network."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Final

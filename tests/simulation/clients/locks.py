@@ -9,8 +9,6 @@ its session after it has lost the lock, so a lock that came back would block the
 - After the faults, each contender gets the lock once more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any, Final

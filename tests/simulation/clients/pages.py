@@ -10,8 +10,6 @@ write must run once, and after the session's earlier writes. A write that timed 
 sent must not run at all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, NoReturn

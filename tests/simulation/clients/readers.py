@@ -4,8 +4,6 @@ The response to a query has a log position. That position must not precede anyth
 to be committed when the query was sent, and the result must match the state at that position.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, NoReturn
 

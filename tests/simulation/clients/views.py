@@ -1,7 +1,5 @@
 """A client's copy of the keys of one watch, and the comparison of that copy with the database."""
 
-from __future__ import annotations
-
 from nuntwist.client import watches
 from nuntwist.client.state import Watch
 from nuntwist.client.values import KeyValue

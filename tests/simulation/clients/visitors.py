@@ -6,8 +6,6 @@ counter, so many numbered writes are refused. The key ``secrets/USER`` exists ex
 user is not a member, so it must never be sent to that user.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from nuntwist.client.errors import Forbidden, NuntwistError

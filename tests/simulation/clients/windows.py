@@ -4,8 +4,6 @@ The expected result is computed with ``sorted()`` from the content of the databa
 code with the indexes of a node.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Classic clients that write, read and watch. They record every response for the checks."""
 
-from __future__ import annotations
-
 from tests.simulation.clients.client import Client
 from tests.simulation.cluster import Cluster
 from tests.simulation.invariants import WatchOrder

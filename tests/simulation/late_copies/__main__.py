@@ -1,7 +1,5 @@
 """Runs many seeds and counts their outcomes, or prints the trace of one seed."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

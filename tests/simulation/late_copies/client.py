@@ -1,7 +1,5 @@
 """The clients of a run: sessions of the real client core, and an operator."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable
@@ -13,7 +11,7 @@ from twisted.internet.protocol import Protocol
 from nuntwist.client.errors import NuntwistError, OutcomeUnknown
 from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.settings import ConnectionSettings
-from nuntwist.pipeline.idempotency import UNKNOWN
+from nuntwist.core.pipeline.idempotency import UNKNOWN
 from nuntwist.testing import PASSWORD, USER, client_frame
 from nuntwist.testing.clock import Process
 from tests.simulation.acknowledged_writes import Violation

@@ -4,8 +4,6 @@ Hours pass by a jump of all wall clocks, as for a machine that was suspended. So
 heartbeats, and no idle timeout closes a connection on which a request is held back.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -13,13 +11,13 @@ from typing import Any, Final
 
 import pytest
 
-from nuntwist.access.rules.definitions import Rate
 from nuntwist.app import App, Context, Refused
 from nuntwist.base.log_entry import KEY
 from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.settings import ConnectionSettings
-from nuntwist.database import expired_responses
-from nuntwist.pipeline import idempotency, response_eviction, response_expiry
+from nuntwist.core.pipeline import idempotency, response_eviction, response_expiry
+from nuntwist.model import expired_responses
+from nuntwist.model.access.rules.definitions import Rate
 from nuntwist.testing import PASSWORD, USER
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.host import PlainHost, url_of

@@ -1,17 +1,15 @@
 """A write runs once however late a copy of it arrives, and the simulation finds planted bugs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from nuntwist.client.requests import PendingRequest, Requests
-from nuntwist.database.expired_responses import ExpiredResponses
-from nuntwist.pipeline import idempotency
-from nuntwist.pipeline.idempotency import IdempotencyTable
-from nuntwist.sessions.identity import SessionIdentity
+from nuntwist.core.pipeline import idempotency
+from nuntwist.core.pipeline.idempotency import IdempotencyTable
+from nuntwist.core.sessions.identity import SessionIdentity
+from nuntwist.model.expired_responses import ExpiredResponses
 from tests.simulation.late_copies.run import SCENARIOS, Run
 from tests.support.cases import CAMPAIGN, MORE, find_seed
 

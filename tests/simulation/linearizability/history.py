@@ -16,8 +16,6 @@ have an order. If several processes record, they all use one monotonic clock (``
 concurrent.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Iterable

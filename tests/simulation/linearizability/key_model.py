@@ -6,8 +6,6 @@ missing key has no version: ``set`` begins at 0, ``set-safe`` at N+1. ``incremen
 there is no value, and raises the version like ``set``.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

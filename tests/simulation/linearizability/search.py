@@ -19,8 +19,6 @@ of them would give thousands of possibilities. They are tried last, and most are
 - A write whose value was never read affects only versions and increments.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence

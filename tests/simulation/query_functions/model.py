@@ -1,7 +1,5 @@
 """The query functions under test, and their values according to plain dictionaries."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -9,7 +7,7 @@ from typing import Any, Final
 
 from nuntwist.app import App, Id, QueryContext, Refused
 from nuntwist.base.log_entry import CREATE_DATABASE, NAME_DATABASE, REMOVE, SET, LogEntry
-from nuntwist.database.database import RULES_KEY
+from nuntwist.model.database import RULES_KEY
 from tests.support.models.queries import expected
 
 APP: Final = App("d")

@@ -1,16 +1,14 @@
 """A visitor that subscribes to query functions, reconnects, and checks what it receives."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
-from nuntwist.protocol.jsonrpc.query_functions import window_name
+from nuntwist.core.protocol.jsonrpc.query_functions import window_name
+from nuntwist.core.watches.query_reruns import MAX_WAIT
 from nuntwist.testing import MemoryNode, PageConnection
-from nuntwist.watches.query_reruns import MAX_WAIT
 from tests.simulation.query_functions.model import History, Position
 from tests.support.memory_nodes.signed_tokens import NOW, signed
 

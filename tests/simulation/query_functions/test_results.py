@@ -1,7 +1,5 @@
 """Every result of a query function is its value at one committed position, through all faults."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from itertools import count
@@ -11,12 +9,12 @@ from typing import Any
 import pytest
 
 from nuntwist.app.queries.context import QueryContext
-from nuntwist.protocol.calls.requests import Concern
-from nuntwist.sessions import query_results
-from nuntwist.sessions.query_results import QueryResult
+from nuntwist.core.protocol.calls.requests import Concern
+from nuntwist.core.sessions import query_results
+from nuntwist.core.sessions.query_results import QueryResult
+from nuntwist.core.watches import query_reruns
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import PASSWORD, USER, MemoryNode
-from nuntwist.watches import query_reruns
 from tests.simulation.query_functions.model import APP, History, Position, rules
 from tests.simulation.query_functions.subscriber import Subscriber, WrongResult
 from tests.support.memory_nodes.backups import backup, restore
@@ -72,7 +70,7 @@ class Simulation:
         monkeypatch.setattr(query_reruns.Reruns, "_rerun", slow)
         monkeypatch.setattr(query_results, "MAX_GROUPS", self.rng.choice((1, 2, 256)))
         items = self.rng.choice((3, 8_000))
-        monkeypatch.setattr("nuntwist.watches.index_cache.ARRAY_ITEMS_PER_TURN", items)
+        monkeypatch.setattr("nuntwist.core.watches.index_cache.ARRAY_ITEMS_PER_TURN", items)
 
     def _calls(self) -> list[dict[str, Any]]:
         return [

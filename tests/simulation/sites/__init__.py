@@ -1,6 +1,6 @@
 """Linked databases under faults: a model of the merge rules, and a simulation of real sites.
 
-:mod:`nuntwist.links` defines the terms, such as site, sync, entry and looked-up key.
+:mod:`nuntwist.features.links` defines the terms, such as site, sync, entry and looked-up key.
 
 - ``model`` has only the merge rules, without storage, network or clients. It is the oracle for the
   real rules on the random histories of ``model_run``, so the two change only together.

@@ -6,8 +6,6 @@ and half of the longest value, before it breaks. Meanwhile keys keep changing, i
 with that long value, and primaries of both sites are killed.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
@@ -17,7 +15,7 @@ from unittest.mock import patch
 
 from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import encode
-from nuntwist.links import exchange, sync
+from nuntwist.features.links import exchange, sync
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.host import Host
 from tests.simulation.sites.site import Site, database_of

@@ -6,22 +6,20 @@ some with a TTL, and some votes are ephemeral. Each write of a card has a unique
 value shows which write it came from.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from nuntwist.access.rules.parser import stored_form, text_of
 from nuntwist.base.log_entry import Epoch
 from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import encode
-from nuntwist.database.database import RULES_KEY, StoredDatabase
-from nuntwist.links.crdt import CrdtEntry
-from nuntwist.links.site import record_of
-from nuntwist.protocol.calls import requests
+from nuntwist.core.protocol.calls import requests
+from nuntwist.features.links.crdt import CrdtEntry
+from nuntwist.features.links.site import record_of
+from nuntwist.model.access.rules.parser import stored_form, text_of
+from nuntwist.model.database import RULES_KEY, StoredDatabase
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.host import Host
 from tests.simulation.node import SimulatedNode

@@ -1,7 +1,5 @@
 """The faults that happen to sites and to the links between them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from itertools import product

@@ -9,8 +9,6 @@ Arbiters, rights, local keys and storage are not modelled. Neither are counted f
 part of an entry.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Three or four sites write, exchange syncs, lose connections, trim their logs and
 their logs. Then the links are healed, and the sites must become equal and stop sending changes.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from itertools import pairwise

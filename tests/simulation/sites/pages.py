@@ -1,7 +1,5 @@
 """The clients of a site. They run the core of the Python client, write, and watch all keys."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence

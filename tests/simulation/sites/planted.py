@@ -1,7 +1,5 @@
 """Bugs that tests plant in real sites. Each function that takes only ``patch`` plants one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any
@@ -10,24 +8,24 @@ import pytest
 from msgspec import structs
 
 from nuntwist.base.log_entry import INDEX, KEY, SET, VALUE, LogEntry
-from nuntwist.database.database import StoredDatabase
-from nuntwist.database.link_state import (
+from nuntwist.features.links import counts, crdt
+from nuntwist.features.links.crdt import CrdtEntry, CrdtKind, Entries
+from nuntwist.features.links.exchange import Exchange
+from nuntwist.features.links.interrupted_chunks import InterruptedChunks
+from nuntwist.features.links.key_groups import KeyGroups
+from nuntwist.features.links.messages import Bookmark, Chunk, Cursor, Finish, SitePosition
+from nuntwist.features.links.site import Site
+from nuntwist.features.links.site_registry import Sites
+from nuntwist.features.links.sync import Sync
+from nuntwist.model.database import StoredDatabase
+from nuntwist.model.link_state import (
     OWN_PREFIX,
     RECORD_PREFIX,
     VECTOR_PREFIX,
     LinkState,
     VersionVector,
 )
-from nuntwist.database.ranges import END
-from nuntwist.links import counts, crdt
-from nuntwist.links.crdt import CrdtEntry, CrdtKind, Entries
-from nuntwist.links.exchange import Exchange
-from nuntwist.links.interrupted_chunks import InterruptedChunks
-from nuntwist.links.key_groups import KeyGroups
-from nuntwist.links.messages import Bookmark, Chunk, Cursor, Finish, SitePosition
-from nuntwist.links.site import Site
-from nuntwist.links.site_registry import Sites
-from nuntwist.links.sync import Sync
+from nuntwist.model.ranges import END
 
 Patch = pytest.MonkeyPatch
 Context = Mapping[str, int]
@@ -54,7 +52,9 @@ def change_chunks(patch: Patch, change: Callable[[Exchange, Chunk], Chunk]) -> N
 
 def change_dots_in_merges(patch: Patch, dots_of: Callable[[Entries], set[object]]) -> None:
     """Change how a merge decides whether the other site holds a stale entry."""
-    patch.setattr("nuntwist.links.site.crdt", SimpleNamespace(**vars(crdt) | {"dots_of": dots_of}))
+    patch.setattr(
+        "nuntwist.features.links.site.crdt", SimpleNamespace(**vars(crdt) | {"dots_of": dots_of})
+    )
 
 
 def same_replica_id(patch: Patch) -> None:
@@ -133,7 +133,7 @@ def no_contexts(patch: Patch) -> None:
     # Also disable the validation of received chunks. Otherwise the next site would refuse the
     # entries, because their sender's version vector does not cover them, and the planted bug would
     # be hidden.
-    patch.setattr("nuntwist.links.messages._check_chunk", lambda chunk: None)
+    patch.setattr("nuntwist.features.links.messages._check_chunk", lambda chunk: None)
 
 
 def no_sweep(patch: Patch) -> None:
@@ -172,7 +172,7 @@ def count_bookkeeping(patch: Patch) -> None:
 def no_totals(patch: Patch) -> None:
     """Planted bug: an increment is replicated as a ``set`` of the new sum, so concurrent increments
     are lost."""
-    patch.setattr("nuntwist.operations.writes.writer._added", lambda change: None)
+    patch.setattr("nuntwist.core.operations.writes.writer._added", lambda change: None)
 
 
 def no_cuts(patch: Patch) -> None:
@@ -200,8 +200,8 @@ def no_fresh_run(patch: Patch) -> None:
 def early_horizon(patch: Patch) -> None:
     """Planted bug: the tombstone of a removed counter is dropped before all sites know of the
     removal."""
-    patch.setattr("nuntwist.links.tombstones.HORIZON_SECONDS", 0)
-    patch.setattr("nuntwist.links.service.HORIZON_CHECK_SECONDS", 0.0)
+    patch.setattr("nuntwist.features.links.tombstones.HORIZON_SECONDS", 0)
+    patch.setattr("nuntwist.features.links.service.HORIZON_CHECK_SECONDS", 0.0)
 
 
 def link_a_backup(patch: Patch) -> None:

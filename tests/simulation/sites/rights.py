@@ -5,20 +5,18 @@ documents sort first, so a sync in key order would fail the check. Each key is s
 at most once, because the guarantee does not cover a right that is granted again.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from nuntwist.access.rules.parser import stored_form, text_of
 from nuntwist.base.log_entry import Epoch
 from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import encode
-from nuntwist.database.database import RULES_KEY, StoredDatabase
-from nuntwist.protocol.calls import requests
-from nuntwist.protocol.calls.results import Written
+from nuntwist.core.protocol.calls import requests
+from nuntwist.core.protocol.calls.results import Written
+from nuntwist.model.access.rules.parser import stored_form, text_of
+from nuntwist.model.database import RULES_KEY, StoredDatabase
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.host import Host
 from tests.simulation.node import SimulatedNode

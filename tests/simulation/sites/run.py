@@ -11,8 +11,6 @@ The seed also chooses the topology of the links, the mix of writes and faults, a
 chunks of a sync.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import random
@@ -25,12 +23,12 @@ from unittest.mock import patch
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 
 from nuntwist.config import NodeConfig
-from nuntwist.database.database import StoredDatabase
-from nuntwist.links import dialer, exchange, sync
-from nuntwist.links.crdt import next_deadline
-from nuntwist.links.site import record_of
+from nuntwist.core.watches.resume import MAX_READ
+from nuntwist.features.links import dialer, exchange, sync
+from nuntwist.features.links.crdt import next_deadline
+from nuntwist.features.links.site import record_of
+from nuntwist.model.database import StoredDatabase
 from nuntwist.testing import PASSWORD, USER, HeapClock
-from nuntwist.watches.resume import MAX_READ
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.clients.client import DATABASE, OPERATOR, TOKEN, ask
 from tests.simulation.network import Network

@@ -1,14 +1,12 @@
 """The real merge rules of linked databases agree with their model, on random histories."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import ClassVar, Final
 
 import pytest
 from msgspec import structs
 
-from nuntwist.links import crdt as real
+from nuntwist.features.links import crdt as real
 from tests.simulation.sites.model import (
     Entries,
     Entry,

@@ -3,15 +3,13 @@
 Each runs with the real code, and again with a planted bug, which must change its outcome.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 
 import pytest
 
-from nuntwist.links.tombstones import HORIZON_SECONDS
-from nuntwist.watches.resume import BLOCK
+from nuntwist.core.watches.resume import BLOCK
+from nuntwist.features.links.tombstones import HORIZON_SECONDS
 from tests.simulation.sites import planted, rights
 from tests.simulation.sites.planted import Patch
 from tests.support.memory_sets.sites import MemorySite, World
@@ -39,8 +37,8 @@ def disconnected_after(*commands: str) -> tuple[World, MemorySite, MemorySite]:
 
 def reconnect_slowly(world: World, patch: Patch) -> None:
     """Restore the network, and make syncs send only one key in each round trip."""
-    patch.setattr("nuntwist.links.sync.CHUNK_ROWS", 1)
-    patch.setattr("nuntwist.links.exchange.MAX_IN_FLIGHT", 1)
+    patch.setattr("nuntwist.features.links.sync.CHUNK_ROWS", 1)
+    patch.setattr("nuntwist.features.links.exchange.MAX_IN_FLIGHT", 1)
     world.down.clear()
 
 

@@ -4,8 +4,6 @@ A bug belongs here if a plan makes at least one seed in six find it, so that the
 when other changes shift the random choices. Rarer bugs have a script in ``test_scenarios.py``.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from functools import cache

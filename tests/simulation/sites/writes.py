@@ -5,8 +5,6 @@ set writes a unique value, and each increment adds a unique power of four. So a 
 sets are present, which increments are included, and whether one was counted twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple

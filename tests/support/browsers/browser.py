@@ -1,7 +1,5 @@
 """A Playwright fixture for Chromium. Tests that use it are skipped if Chromium is missing."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager

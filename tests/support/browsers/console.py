@@ -4,8 +4,6 @@ A test module imports ``browser``, ``pytestmark``, ``node``, ``console`` and ``s
 as fixtures.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from typing import Any

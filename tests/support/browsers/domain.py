@@ -1,7 +1,5 @@
 """The services around a deployed node: Caddy, a fake mail server and a fake OAuth provider."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

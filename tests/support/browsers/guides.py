@@ -1,7 +1,5 @@
 """Runs the scripts of a guide in a browser."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

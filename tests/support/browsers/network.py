@@ -1,7 +1,5 @@
 """A static file server for browser tests."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Browser actions for the notes application that ``nun-db init --accounts`` generates."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,8 +1,6 @@
 """Waits until the JavaScript client has written its cache or its outbox (the unsent writes) to
 IndexedDB, which it does in the background."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from tests.support.processes.harness import wait_until

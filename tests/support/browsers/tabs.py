@@ -5,8 +5,6 @@ The tabs use only the public API of the JavaScript client. Each write has an id 
 value, so the node's keys show how often the write was applied, and their versions show when.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -11,8 +11,6 @@ builds of the system. A test takes the fixture ``any_browser`` and runs once in 
 ``-k firefox`` selects one browser.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """What every file store must do. A subclass provides the fixture ``store``."""
 
-from __future__ import annotations
-
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from nuntwist.errors import StorageUnavailable
-from nuntwist.files.stores import FileStore, MissingObject
+from nuntwist.features.files.stores import FileStore, MissingObject
 
 MIB = 1 << 20
 ID = "a" * 32

@@ -1,12 +1,10 @@
 """Builds backup archives without a node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.storage.backups.format import ArchiveHead, DatabaseHead
-from nuntwist.storage.backups.format import archive_of as write
+from nuntwist.storage.archive_format import ArchiveHead, DatabaseHead
+from nuntwist.storage.archive_format import archive_of as write
 
 
 def archive_of(

@@ -5,8 +5,6 @@ Each attack returns the number of its requests per outcome: ``ok``, the kind of 
 run without it. Clients choose their source addresses in 127.0.0.0/8, which needs Linux.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json
@@ -20,7 +18,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Protocol, Self
 
-from nuntwist.operations.watches import MAX_VISITOR_PATTERNS
+from nuntwist.core.operations.watches import MAX_VISITOR_PATTERNS
 from tests.support.processes.harness import CLOSE, PING, PONG, frame, frames_in
 
 HONEST, HOSTILE = "127.2.0.1", "127.3.0.1"

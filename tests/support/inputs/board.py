@@ -1,7 +1,5 @@
 """Extracts the files of the board application from the tutorial."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

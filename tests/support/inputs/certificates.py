@@ -1,7 +1,5 @@
 """A certificate authority that issues TLS certificates for tests."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A ``permessage-deflate`` client that is independent of the node's compression code."""
 
-from __future__ import annotations
-
 import zlib
 
 from nuntwist.net.websocket_frames import frame_size

@@ -6,19 +6,17 @@ automatically. An argument whose name is not listed here gets the string ``k/1``
 reject that value, but the example still exercises the dispatcher's checks, which run first.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 from dataclasses import dataclass
 from typing import Any, Final
 
-from nuntwist.pipeline.registry import Registry
-from nuntwist.protocol.calls.call import Call
-from nuntwist.protocol.classic import parser as classic
-from nuntwist.protocol.classic.commands import ArgumentKind, ClassicCommand
-from nuntwist.protocol.jsonrpc import parser as jsonrpc
-from nuntwist.protocol.jsonrpc.methods import Method
+from nuntwist.core.pipeline.registry import Registry
+from nuntwist.core.protocol.calls.call import Call
+from nuntwist.core.protocol.classic import parser as classic
+from nuntwist.core.protocol.classic.commands import ArgumentKind, ClassicCommand
+from nuntwist.core.protocol.jsonrpc import parser as jsonrpc
+from nuntwist.core.protocol.jsonrpc.methods import Method
 
 DATABASE: Final = "@database"
 """The placeholder for the database's name in the text of an example."""

@@ -1,7 +1,5 @@
 """Signs JWTs with secrets and private keys, which PyJWT takes only as a ``PyJWK``."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

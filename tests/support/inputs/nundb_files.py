@@ -1,7 +1,5 @@
 """Builds NunDB's data files from the description of their format."""
 
-from __future__ import annotations
-
 import struct
 
 

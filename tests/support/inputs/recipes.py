@@ -1,7 +1,5 @@
 """The rules of the guide and of all recipes, combined into one rules file."""
 
-from __future__ import annotations
-
 from tests.support.documents import ROOT, blocks
 
 RULE_RECIPES = ROOT / "docs/reference/rule-recipes.md"

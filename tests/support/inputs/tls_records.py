@@ -1,8 +1,6 @@
 """A TLS client that encrypts its own records, so that tests can send records that a TLS library
 would refuse to produce."""
 
-from __future__ import annotations
-
 import hmac
 import struct
 from collections.abc import Callable

@@ -10,8 +10,6 @@ The bridge, Chromium, Caddy and the calling thread share a private network, so t
 tests cannot disturb each other. A broken instance stays in the DNS.
 """
 
-from __future__ import annotations
-
 import itertools
 import signal
 import time

@@ -3,8 +3,6 @@
 Each write increments a key of its own. So a lost write leaves no key, and a doubled one leaves 2.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 

@@ -1,7 +1,5 @@
 """The lab's application, and its pages in Chromium, which run ``activities.js``."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Two nodes for the tests of archives: ``http://a`` has data, and ``http://b`` is empty."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.testing import MemoryNode

@@ -1,12 +1,10 @@
 """Helpers that back up and restore a node in memory."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Sequence
 
 from nuntwist.base.log_entry import SET, LogEntry
-from nuntwist.storage.backups.format import ArchiveHead, ArchiveWriter, DatabaseHead
+from nuntwist.storage.archive_format import ArchiveHead, ArchiveWriter, DatabaseHead
 from nuntwist.testing import LineConnection, MemoryNode
 
 

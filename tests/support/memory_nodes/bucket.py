@@ -1,7 +1,5 @@
 """An S3 prefix in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nuntwist.storage.snapshots.stores.s3 import Prefix

@@ -1,8 +1,6 @@
 """Helpers for an in-memory node whose work takes simulated time, and for clients that connect to it
 from a chosen IP address."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from heapq import heappop

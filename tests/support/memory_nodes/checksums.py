@@ -1,9 +1,7 @@
 """Compares the states of nodes."""
 
-from __future__ import annotations
-
-from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.view import checksum_steps
+from nuntwist.model.catalogue import Catalogue
+from nuntwist.model.view import checksum_steps
 
 
 def checksum(catalogue: Catalogue, index: int) -> int:

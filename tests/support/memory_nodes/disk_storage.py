@@ -1,7 +1,5 @@
 """Helpers that open the disk storage on files in memory and inspect it."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import maybeDeferred
 
 from nuntwist.storage.snapshots.stores.disk import DiskStorage

@@ -6,8 +6,6 @@ A :class:`Network` routes the CLI's POST requests by host name. A server is an i
 The fixture ``run`` runs ``nun-db`` against the fixture ``net``, which the test module defines.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

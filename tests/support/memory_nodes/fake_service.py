@@ -1,7 +1,5 @@
 """A stand-in for ``DatabaseService``, on which a test calls the phases of one part."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any

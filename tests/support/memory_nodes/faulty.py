@@ -4,8 +4,6 @@
 file report success but persist nothing, as can happen on real systems.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

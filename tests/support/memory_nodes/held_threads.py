@@ -1,7 +1,5 @@
 """An in-memory node whose background thread calls can be held back by the test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

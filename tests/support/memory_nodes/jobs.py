@@ -1,8 +1,6 @@
 """Helpers that start an in-memory node with an application, and inspect the application's
 background jobs as the admin."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

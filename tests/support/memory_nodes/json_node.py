@@ -1,7 +1,5 @@
 """A node in memory for tests of the JSON dialect."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

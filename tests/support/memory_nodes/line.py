@@ -1,7 +1,5 @@
 """A page behind a proxy with unlimited buffers, on a line with a rate and a round trip."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections import deque

@@ -1,7 +1,5 @@
 """Runs the blocking Python client against an in-memory node. Waiting advances the node's clock."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

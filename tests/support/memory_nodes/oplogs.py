@@ -1,7 +1,5 @@
 """Opens file-based logs for tests of truncation and durability."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

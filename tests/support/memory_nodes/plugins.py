@@ -1,7 +1,5 @@
 """Small plugins for tests, and helpers that start in-memory nodes with them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

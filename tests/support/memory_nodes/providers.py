@@ -1,7 +1,5 @@
 """OpenID providers in memory, their tokens, and a node that trusts them."""
 
-from __future__ import annotations
-
 import json
 from functools import cache
 from typing import Any
@@ -10,7 +8,7 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from twisted.internet.defer import Deferred, fail, succeed
 
-from nuntwist.access.tokens.openid import FetchError
+from nuntwist.model.access.tokens.openid import FetchError
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.inputs.jwts import signing_key
 from tests.support.memory_nodes.rules import QA, Site

@@ -1,10 +1,8 @@
 """An in-memory primary with ephemeral keys that are owned by client sessions on another node."""
 
-from __future__ import annotations
-
 from nuntwist.base.log_entry import SET
-from nuntwist.database.database import LIFETIME_PREFIX
-from nuntwist.database.lifetimes import StoredLifetime
+from nuntwist.model.database import LIFETIME_PREFIX
+from nuntwist.model.lifetimes import StoredLifetime
 from nuntwist.testing import HeapClock, MemoryNode
 
 OTHER_NODE = b"other:3014"

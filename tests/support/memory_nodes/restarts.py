@@ -1,17 +1,15 @@
 """Helpers that kill a node in memory, start it again and compare its state."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.internet.defer import maybeDeferred
 from twisted.python.failure import Failure
 
-from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import VALUE, VERSION
 from nuntwist.base.metrics import NodeInfo
-from nuntwist.operations.core import Core
+from nuntwist.core.core import Core
+from nuntwist.model.access.tokens.secrets import ScryptSecrets
 from nuntwist.server.node import Node
 from nuntwist.storage.oplog.flushed_index import forget_flushed
 from nuntwist.storage.oplog.log import FileOplog

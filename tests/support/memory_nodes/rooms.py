@@ -1,7 +1,5 @@
 """A chat whose rights come and go: by a membership, an open room, a ban and a superuser key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

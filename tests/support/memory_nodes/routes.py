@@ -1,7 +1,5 @@
 """A node with the routes of an application, and a client that requests them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nuntwist.app import App, Response

@@ -1,7 +1,5 @@
 """Databases with access rules on an in-memory node, and logins for their visitors."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection

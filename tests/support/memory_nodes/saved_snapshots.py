@@ -1,7 +1,5 @@
 """Writes snapshots to a storage whose Deferreds fire at once."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from nuntwist.base.log_entry import LogEntry

@@ -1,7 +1,5 @@
 """The application on which both clients run every call in every state of a session."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nuntwist.app import App, Context, PageRequest, QueryContext, Response, ResultPage

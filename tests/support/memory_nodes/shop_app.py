@@ -1,7 +1,5 @@
 """An in-memory node with a small application, for the tests of the clients of query functions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nuntwist.app import App, Context, QueryContext, Refused

@@ -1,7 +1,5 @@
 """Signed tokens, and nodes in memory that accept them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from nuntwist.testing import (

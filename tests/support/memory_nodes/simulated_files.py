@@ -1,7 +1,5 @@
 """A directory in memory that can fill up, fail, crash at any byte, and lose power."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,9 +1,7 @@
 """Gives keys of the database ``d`` files, without HTTP."""
 
-from __future__ import annotations
-
-from nuntwist.files.checksum import Checksum
-from nuntwist.files.signing import receipt_of
+from nuntwist.features.files.checksum import Checksum
+from nuntwist.features.files.signing import receipt_of
 from nuntwist.testing import MemoryNode, PageConnection
 
 RULES = """

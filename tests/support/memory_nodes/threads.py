@@ -1,7 +1,5 @@
 """Helpers for the real threads that run an application's synchronous jobs and routes."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

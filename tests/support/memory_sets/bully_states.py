@@ -1,7 +1,5 @@
 """Brings a Bully state machine into each of its states."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterable
 

@@ -1,7 +1,5 @@
 """Checks that the nodes of an in-memory replica set have the same log and state."""
 
-from __future__ import annotations
-
 from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION
 from tests.support.memory_sets.memory_set import MemorySet
 

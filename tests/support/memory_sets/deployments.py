@@ -1,7 +1,5 @@
 """A fixture that serves a database's clients from a single node, or from a secondary."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,8 +1,6 @@
 """A replica set of complete nodes on a simulated clock. The nodes share their log through an
 in-memory fake of an external engine, such as NATS or PostgreSQL."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Simulated nodes with S3 prefixes and links, whose disks an operator copies, moves and loses."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterable

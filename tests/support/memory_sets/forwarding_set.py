@@ -1,17 +1,15 @@
 """Helpers for testing writes that secondaries forward to the primary, in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 
 from nuntwist.cluster.forwarding.executor import ForwardedCallExecutor
 from nuntwist.cluster.forwarding.forwarder import Forwarder
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, encode_call
-from nuntwist.pipeline.registry import Registry
-from nuntwist.protocol.calls.results import WriteResult
-from nuntwist.protocol.classic import parser as classic
-from nuntwist.protocol.jsonrpc import parser as jsonrpc
+from nuntwist.core.pipeline.registry import Registry
+from nuntwist.core.protocol.calls.results import WriteResult
+from nuntwist.core.protocol.classic import parser as classic
+from nuntwist.core.protocol.jsonrpc import parser as jsonrpc
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_sets.memory_set import MemorySet
 

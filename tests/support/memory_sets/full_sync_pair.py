@@ -1,8 +1,6 @@
 """A primary and a secondary on one simulated clock, for tests of full syncs, in which the primary
 sends all its data instead of its log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -30,10 +28,10 @@ from nuntwist.cluster.full_sync.state_file import NAME
 from nuntwist.cluster.full_sync.state_swap import StateSwap
 from nuntwist.cluster.log import ReplicaSetLog
 from nuntwist.cluster.peers.frames import FrameReader, PeerMessage, encode
+from nuntwist.core.snapshots.schedule import Schedule
 from nuntwist.interfaces import IOplog
 from nuntwist.server.replicas import installer_of, replica_of
 from nuntwist.storage.oplog.log import FileOplog
-from nuntwist.storage.snapshots.schedule import Schedule
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import HeapClock, MemoryNode
 from tests.support.memory_nodes.simulated_files import SimulatedFiles

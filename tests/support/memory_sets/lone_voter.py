@@ -1,7 +1,5 @@
 """The surroundings of one part of a replica set member, for tests that call that part directly."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from unittest.mock import MagicMock, Mock
@@ -13,8 +11,8 @@ from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.members import Hello, Membership
 from nuntwist.cluster.bully.membership.peers import BullyPeers
 from nuntwist.cluster.peers.table import ReplicaSetOptions
-from nuntwist.commit.log_health import LogHealth
-from nuntwist.commit.node_state import NodeState
+from nuntwist.core.commit.log_health import LogHealth
+from nuntwist.core.commit.node_state import NodeState
 from nuntwist.testing import HeapClock, MemoryOplog
 from nuntwist.testing.conformance.oplog_entries import run
 

@@ -1,7 +1,5 @@
 """Helpers that read the members of a replica set in memory."""
 
-from __future__ import annotations
-
 from tests.support.memory_sets.memory_set import MemorySet
 
 

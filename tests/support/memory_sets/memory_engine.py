@@ -1,8 +1,6 @@
 """An in-memory fake of an external log engine, such as NATS or PostgreSQL, through which nodes
 share their log. It can simulate the failures of the real engines."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field

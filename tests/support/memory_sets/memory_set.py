@@ -3,8 +3,6 @@
 :mod:`nuntwist.server.replicas` builds each node's replication, as in a real process.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -12,7 +10,6 @@ from functools import partial
 from twisted.internet.error import ConnectionDone
 from twisted.python.failure import Failure
 
-from nuntwist.access.tokens.openid import Fetch, no_network
 from nuntwist.base.limits import Limits
 from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.cluster.bully.member import Member
@@ -20,8 +17,9 @@ from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.peers.connection import PeerProtocol
 from nuntwist.cluster.peers.table import CHECK_SECONDS, Timing
 from nuntwist.config import NodeConfig
+from nuntwist.core.protocol.calls.requests import Concern
 from nuntwist.interfaces import IOplog
-from nuntwist.protocol.calls.requests import Concern
+from nuntwist.model.access.tokens.openid import Fetch, no_network
 from nuntwist.server.replicas import BullyReplicas, World
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage

@@ -1,7 +1,5 @@
 """A simulated replica set without random faults, which a test controls step by step."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

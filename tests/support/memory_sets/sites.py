@@ -1,7 +1,5 @@
 """In-memory sites. They run the real link protocol on one simulated clock."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Applies random writes to a node, and tracks the expected contents of its databases in a model."""
 
-from __future__ import annotations
-
 import json
 import random
 from copy import deepcopy
@@ -9,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from nuntwist.base.log_entry import KEY, VALUE, VERSION
-from nuntwist.database.database import LIFETIME_PREFIX
-from nuntwist.storage.backups.format import ArchiveReader, DatabaseHead
+from nuntwist.model.database import LIFETIME_PREFIX
+from nuntwist.storage.archive_format import ArchiveReader, DatabaseHead
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.backups import backup, restore
 

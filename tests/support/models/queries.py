@@ -3,8 +3,6 @@
 The reference computes each result from a plain dictionary with ``sorted()``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 The rules are represented as their parsed TOML tables, and the database as a dictionary.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -1,11 +1,9 @@
 """A fake ``Scope``, which lets tests evaluate the ``require`` expressions of access rules without a
 database."""
 
-from __future__ import annotations
-
 from typing import Any
 
-from nuntwist.access.rules.expressions import MAX_STEPS, Scope
+from nuntwist.model.access.rules.expressions import MAX_STEPS, Scope
 
 
 class PlainScope(Scope):

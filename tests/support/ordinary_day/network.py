@@ -4,8 +4,6 @@ The client repeats a request only where a browser hides the failure: if the serv
 idle connection just when a small request was sent on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The application of ``nun-db init --accounts``, with a feed, photos, a video, routes and a job."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

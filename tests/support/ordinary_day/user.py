@@ -4,8 +4,6 @@ Unlike the JavaScript client, this one never retries or reconnects by itself, so
 and every closed connection fails the test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -6,8 +6,6 @@ to zero in every state that they see, and resume on another node several times a
 connects to the engine through its own TCP proxies.
 """
 
-from __future__ import annotations
-
 import random
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Helpers that run ``nun-db`` as a real process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from urllib.error import HTTPError

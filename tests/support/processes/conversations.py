@@ -1,7 +1,5 @@
 """Replays the recorded conversations of NunDB against a real node."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 from pathlib import Path

@@ -5,8 +5,6 @@ exists, and then sets ``done/ADAPTER``. When all adapters are done, it prints th
 increments and the final state of its watch as JSON.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -10,8 +10,6 @@ After a failure the directory is preserved. It contains the node's output, a cop
 kill left it (``left``), and ``history.json`` with each writer's commands and acknowledgements.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

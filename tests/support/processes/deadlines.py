@@ -4,8 +4,6 @@ An unplanned election counts as a missed deadline, namely that of the primary's 
 can, a test continues after a missed deadline, so that it still checks its data.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Runs ``nun-db dev``, edits the files of its application, and reads what it prints."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

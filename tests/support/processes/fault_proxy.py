@@ -4,8 +4,6 @@ Each direction of a connection is forwarded by its own thread, so a receiver tha
 blocks only its own sender.
 """
 
-from __future__ import annotations
-
 import math
 import select
 import socket

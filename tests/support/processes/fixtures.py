@@ -1,7 +1,5 @@
 """Fixtures that start real nodes."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

@@ -10,8 +10,6 @@ Requests and responses are JSON lines on a socket pair, one at a time. The serve
 the nodes, so only it can collect their exit status. A dead node stays a zombie until it is polled.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

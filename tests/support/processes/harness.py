@@ -7,8 +7,6 @@ The clients use plain sockets and build WebSocket frames by hand. They share no 
 node, so a library's bug cannot hide by occurring on both sides. Every wait has a timeout.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Runs ``nun-db serve`` as instances, and the commands that an operator runs beside them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from contextlib import suppress

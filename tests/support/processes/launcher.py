@@ -3,8 +3,6 @@
 This module does not use pytest, because the benchmarks run without it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

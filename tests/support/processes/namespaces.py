@@ -12,8 +12,6 @@ and bridges contain the creator's process id, so concurrent runs do not collide,
 can delete whatever a killed run has left behind.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import os

@@ -1,8 +1,6 @@
 """Skip markers for tests that need Linux features, and helpers for the limit on open files, which
 is lower on macOS."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

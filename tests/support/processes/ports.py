@@ -1,7 +1,5 @@
 """Allocates TCP ports for tests that must know a port before a server listens on it."""
 
-from __future__ import annotations
-
 import random
 import socket
 import sys

@@ -4,8 +4,6 @@ The cut is the file system's shutdown ioctl without a flush of its journal. It l
 but does not tear or reorder what the device already has.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Real nodes that keep their snapshots and their uploaded files in S3, and their operator."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

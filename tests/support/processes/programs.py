@@ -1,7 +1,5 @@
 """Runs Python and pytest in a child process, as a user of the client does."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -6,8 +6,6 @@ process that it has seen among the descendants of pytest. The second check finds
 overwrite their environment, as PostgreSQL and nginx do.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import select

@@ -6,8 +6,6 @@ route is cut, the switch silently discards its data, like a firewall. A connecti
 data stays dead. A node's *place* is its position in the list of nodes.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -3,8 +3,6 @@
 All times come from ``time.monotonic``, so the records of different threads can be ordered.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

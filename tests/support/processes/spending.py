@@ -1,7 +1,5 @@
 """A real node with the query functions of docs/guide/query-functions.md and paging.md."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -8,8 +8,6 @@ other failure is reported at once, because no stall excuses wrong data. Each dis
 warning, so the summary of pytest names every test that was repeated or skipped.
 """
 
-from __future__ import annotations
-
 import functools
 import threading
 import time

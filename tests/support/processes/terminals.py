@@ -1,7 +1,5 @@
 """Runs the commands of a document as its reader does, in a folder that has a ``.venv``."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An HTTP CONNECT proxy that runs in threads of the test process."""
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A user of an application with accounts, who signs in and stores a file."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A minimal JSON-RPC client over TCP, which sends requests without validating them."""
 
-from __future__ import annotations
-
 import json
 import secrets
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Helpers that find a real node's worker process, and direct a connection to it."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -10,8 +10,6 @@ acknowledged commands. This detects writes that were lost, reordered, partly app
 twice (which changes a version). The next round starts from the state that was found.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """Records a sample: ``python -m tests.support.samples COMMIT KIND``."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Creates the accounts of a sample, and checks that their owners can still sign in."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -4,8 +4,6 @@ This module uses the wire and no client, so it works with a node of any release.
 each sample has a result of :func:`read_all`. So do not change what that function returns.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The dumps of NATS, PostgreSQL and SQLite are text, and do not depend on the server's version.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,7 +1,5 @@
 """Runs the code of a commit, and saves what it has stored. Each function records one kind."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess
@@ -54,7 +52,7 @@ class Release:
         extract_commit(commit, self._code)
         self.variables = {"PYTHONPATH": str(self._code), **ADMIN}
         (self.version,) = re.findall(r"\d+\.\d+\.\d+", self.run("--version"))
-        self.has_files = (self._code / "nuntwist/files").is_dir()
+        self.has_files = (self._code / "nuntwist/features/files").is_dir()
         self.has_passwords = (self._code / "nuntwist/accounts/passwords.py").exists()
 
     def run(self, *arguments: str | Path, text: str = "", **variables: str) -> str:

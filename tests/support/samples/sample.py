@@ -1,7 +1,5 @@
 """Finds the recorded samples, and has the settings with which they are written and opened."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A minimal Debian for the tests that boot systemd or build images, and wheels to install in it."""
 
-from __future__ import annotations
-
 import atexit
 import fcntl
 import functools

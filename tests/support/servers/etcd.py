@@ -1,7 +1,5 @@
 """Runs an etcd server."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Caddy with deploy/postgres/Caddyfile, and a DNS server that stands in for that of Docker."""
 
-from __future__ import annotations
-
 import hmac
 import random
 import ssl

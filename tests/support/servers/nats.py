@@ -1,7 +1,5 @@
 """Real NATS servers for tests: a single server, or a cluster of three."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

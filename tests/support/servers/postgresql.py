@@ -1,7 +1,5 @@
 """Real PostgreSQL servers for tests: a single server, or a primary with a synchronous standby."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

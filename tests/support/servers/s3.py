@@ -1,7 +1,5 @@
 """A real S3 server (SeaweedFS), a proxy that injects faults, and readers for stored snapshots."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess
@@ -12,10 +10,10 @@ from typing import Any, Self
 
 from twisted.internet.defer import execute
 
-from nuntwist.access.tokens.secrets import hash_secret
 from nuntwist.base.log_entry import INDEX, KEY, SET, VALUE, Epoch, LogEntry
 from nuntwist.interfaces import SnapshotHeader
-from nuntwist.storage.backups.format import ArchiveReader
+from nuntwist.model.access.tokens.secrets import hash_secret
+from nuntwist.storage.archive_format import ArchiveReader
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.heartbeat import RUNNING
 from nuntwist.storage.snapshots.stores.manifest import Snapshot, decode

@@ -5,8 +5,6 @@ uploads and deletions without ``Content-MD5``, as a bucket with Object Lock and 
 do. A test can turn on the other quirks.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections import Counter
 from collections.abc import Callable, Iterator

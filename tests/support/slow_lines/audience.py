@@ -5,8 +5,6 @@ offers compression and responds to pings, as a browser does. Unlike the JavaScri
 reconnects, and the pages decode a message only once if they all get the same.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -9,8 +9,6 @@ longer than ``quiet_seconds`` in the middle of a round, so repeat a measurement 
 before you trust a high count.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

@@ -7,8 +7,6 @@
 All of it runs in a private network, so the ports are fixed.
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import shutil

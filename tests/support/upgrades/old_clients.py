@@ -11,8 +11,6 @@ more client knows all URLs. The program responds to each line of its input with 
     Wait until each watch has the key ``writes/last``, and print the values of each watch.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

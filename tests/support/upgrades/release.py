@@ -1,7 +1,5 @@
 """A fixture with the code of the previous release, from the history of the repository."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Writes, calls, watches and jobs that go on while nodes change their release, and their check."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

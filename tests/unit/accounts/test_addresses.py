@@ -1,7 +1,5 @@
 """An address with an international domain has one account, however it is spelt."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """``nun-db accounts set-email``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial

@@ -1,7 +1,5 @@
 """Sign-in with a code: its lifetime, the limits of mail, and the addresses that are accepted."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """The variables and the data directory of the accounts server, and the application's name."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

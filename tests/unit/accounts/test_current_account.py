@@ -1,7 +1,5 @@
 """A token takes two queries, and is refused to every session that Django would refuse."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """``nun-db accounts delete``, with a node in memory."""
 
-from __future__ import annotations
-
 import io
 from contextlib import nullcontext
 from functools import partial

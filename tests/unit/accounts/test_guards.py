@@ -1,7 +1,5 @@
 """Limits on what an unauthenticated client can make the accounts server store, wait for or log."""
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

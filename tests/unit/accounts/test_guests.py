@@ -1,7 +1,5 @@
 """A guest's cookie outlives a server that has another secret, as before a restore."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

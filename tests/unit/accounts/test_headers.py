@@ -1,7 +1,5 @@
 """Waitress and Django parse only those parts of a request's head that the accounts server uses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """``nun-db accounts import``, and the programs in its guide."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Callable
@@ -12,10 +10,10 @@ from unittest import mock
 import pytest
 from django.db import connection
 
-from nuntwist.access.tokens.user_ids import user_id
 from nuntwist.accounts import user_file
 from nuntwist.cli.accounts import store
-from nuntwist.storage.backups.import_sources import line_of, read_lines
+from nuntwist.features.backups.import_sources import line_of, read_lines
+from nuntwist.model.access.tokens.user_ids import user_id
 from tests.support.accounts_server import Browser, Server, last_code, server
 from tests.support.documents import ROOT, block
 from tests.support.memory_nodes.fake_node import Network, Outcome, Run, is_refused, run

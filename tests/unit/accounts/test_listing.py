@@ -1,7 +1,5 @@
 """``nun-db accounts list``, on the tables that the accounts server has written."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

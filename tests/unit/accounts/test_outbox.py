@@ -1,7 +1,5 @@
 """What the server log advises when an e-mail was not sent."""
 
-from __future__ import annotations
-
 import errno
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Passwords: who may set one, what that ends, and the limits on guesses and on hashing."""
 
-from __future__ import annotations
-
 import re
 from contextlib import ExitStack
 from typing import Any

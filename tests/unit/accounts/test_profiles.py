@@ -1,7 +1,5 @@
 """The name and the picture from a provider, in tokens and in the token response."""
 
-from __future__ import annotations
-
 import jwt
 import pytest
 

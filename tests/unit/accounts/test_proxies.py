@@ -1,7 +1,5 @@
 """The accounts server behind a proxy that changes the host, the scheme or the path."""
 
-from __future__ import annotations
-
 import pytest
 from django.conf import settings
 

@@ -1,7 +1,5 @@
 """The connection that locks sessions in PostgreSQL, and the errors about that database."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import psycopg

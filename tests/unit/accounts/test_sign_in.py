@@ -1,7 +1,5 @@
 """Connecting GitHub or Google to an existing account, and disconnecting it."""
 
-from __future__ import annotations
-
 import html
 import re
 from typing import Any

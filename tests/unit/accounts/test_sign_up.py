@@ -1,7 +1,5 @@
 """Sign-up that is closed, or limited to domains."""
 
-from __future__ import annotations
-
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor

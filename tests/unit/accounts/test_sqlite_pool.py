@@ -1,7 +1,5 @@
 """A few connections to SQLite stay open, and carry nothing over from one request to the next."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from queue import LifoQueue

@@ -1,7 +1,5 @@
 """The style sheet and the script of the forms."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 from unittest import mock

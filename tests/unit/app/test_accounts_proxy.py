@@ -1,7 +1,5 @@
 """The node forwards requests to the accounts server, and shields it from its clients."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The admin learns the key of a write that has failed in a function, and a visitor never does."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 

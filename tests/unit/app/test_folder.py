@@ -1,7 +1,5 @@
 """Loading the folder of an application."""
 
-from __future__ import annotations
-
 import re
 import sys
 from dataclasses import replace

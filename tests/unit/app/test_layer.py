@@ -1,7 +1,5 @@
 """The parts that run an application, and deploy its rules."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

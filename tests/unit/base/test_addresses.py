@@ -1,7 +1,5 @@
 """Listening addresses: what an operator writes, and the endpoint string it becomes."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st

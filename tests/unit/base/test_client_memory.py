@@ -1,7 +1,5 @@
 """Clients borrow the memory that the data does not use, and return it when the data grows."""
 
-from __future__ import annotations
-
 from nuntwist.base.limits import Limits
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.testing import MemoryNode

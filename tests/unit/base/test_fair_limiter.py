@@ -1,7 +1,5 @@
 """The limiter, and each part of the node that uses one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
@@ -12,11 +10,11 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import Clock
 
-from nuntwist.access.tokens.secrets import ScryptSecrets
 from nuntwist.app import App, Response
 from nuntwist.app.accounts_proxy import AccountsProxy
 from nuntwist.app.execution.executor import Execution
 from nuntwist.base.fair_limiter import FairLimiter, Overloaded
+from nuntwist.model.access.tokens.secrets import ScryptSecrets
 from nuntwist.net.proxy import TrustedProxies
 from nuntwist.testing import Connection, MemoryNode
 from tests.support.memory_nodes.routes import Client, start
@@ -167,10 +165,10 @@ def hashing(running: Running) -> Send:
 @pytest.mark.parametrize(
     ("build", "limit"),
     [
-        (files, "files.transfers.MAX_WAITING"),
+        (files, "features.files.transfers.MAX_WAITING"),
         (routes, "app.routes.runner.MAX_WAITING"),
         (accounts, "app.accounts_proxy.MAX_WAITING"),
-        (hashing, "access.tokens.secrets.TOTAL"),
+        (hashing, "model.access.tokens.secrets.TOTAL"),
     ],
 )
 def test_a_newcomer_is_served_after_30_addresses_have_filled_the_queue(

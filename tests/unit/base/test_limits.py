@@ -1,7 +1,5 @@
 """Quotas and length limits: their exact boundaries, and the accounting of usage."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -12,7 +10,7 @@ from twisted.internet.defer import execute
 from nuntwist.base.limits import UNLIMITED, DatabaseUsage, Limits, Quota
 from nuntwist.base.log_entry import INDEX, KEY, VALUE
 from nuntwist.base.log_throttle import LOG_SECONDS
-from nuntwist.database.database import StoredDatabase
+from nuntwist.model.database import StoredDatabase
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import LineConnection, MemoryNode

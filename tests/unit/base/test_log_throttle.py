@@ -1,7 +1,5 @@
 """The limit on how often a repeated event is logged."""
 
-from __future__ import annotations
-
 from nuntwist.base.log_throttle import LOG_SECONDS, MAX_REASONS, LogThrottle
 
 

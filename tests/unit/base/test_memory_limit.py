@@ -1,7 +1,5 @@
 """The memory limit: its default, the estimate of memory use, and what a full node refuses."""
 
-from __future__ import annotations
-
 import resource
 from pathlib import Path
 
@@ -12,7 +10,7 @@ from twisted.logger import capturedLogs, formatEvent
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY, KEY_MEMORY, Limits
 from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.config import NodeConfig
-from nuntwist.database.database import SERVER_PREFIXES, SHARDS
+from nuntwist.model.database import SERVER_PREFIXES, SHARDS
 from nuntwist.server.memory_budget import memory_budget
 from nuntwist.server.memory_warning import CHECK_SECONDS, MemoryWarning
 from nuntwist.storage.oplog.log import FileOplog

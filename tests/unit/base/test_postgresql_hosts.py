@@ -1,7 +1,5 @@
 """The order in which the hosts of a PostgreSQL URL are tried, and names that move."""
 
-from __future__ import annotations
-
 import math
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The cache with a limited number of entries."""
 
-from __future__ import annotations
-
 from nuntwist.base.recent import Recent
 
 

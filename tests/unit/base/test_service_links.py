@@ -1,7 +1,5 @@
 """The variables that Kubernetes sets for services are not mistaken for settings."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.accounts import config as accounts

@@ -1,7 +1,5 @@
 """Which characters belong in a line of text."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.base.text import is_ordinary

@@ -1,7 +1,5 @@
 """Time spent computing or blocked counts towards the time limit; waiting for a CPU does not."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import signal

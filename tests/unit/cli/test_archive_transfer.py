@@ -1,7 +1,5 @@
 """The transfer of an archive: chunks, progress, failures and cleanup."""
 
-from __future__ import annotations
-
 import base64
 import io
 import os

@@ -1,7 +1,5 @@
 """``nun-db backup``: the files and streams that it writes, and its refusals."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

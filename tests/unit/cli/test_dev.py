@@ -1,7 +1,5 @@
 """``nun-db dev`` stops at a signal, wherever that arrives."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """``nun-db domain``: which files it writes, and what it refuses."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

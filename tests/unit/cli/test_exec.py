@@ -1,7 +1,5 @@
 """``nun-db``: its options, the commands that it sends, its output and its exit statuses."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """``nun-db export``: its lines and its exit statuses."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

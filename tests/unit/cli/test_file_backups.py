@@ -1,7 +1,5 @@
 """Files in backups, restores, exports and imports: no key refers to a missing object."""
 
-from __future__ import annotations
-
 import gzip
 import random
 import shutil
@@ -12,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
-from nuntwist.files.stores import FolderStore, NoRoom
+from nuntwist.features.files.stores import FolderStore, NoRoom
 from nuntwist.server.children.record import ChildrenRecord, write_record
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.testing import MemoryNode

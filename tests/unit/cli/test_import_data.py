@@ -1,7 +1,5 @@
 """``nun-db import`` from JSON lines, NunDB directories, other servers and Firebase exports."""
 
-from __future__ import annotations
-
 import io
 import json
 import shlex
@@ -12,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.storage.backups import firebase, import_sources
+from nuntwist.features.backups import firebase, import_sources
 from nuntwist.testing import MemoryNode
 from tests.support.inputs.nundb_files import files
 from tests.support.memory_nodes.fake_node import FakeNunDB, Network, Run, behind, is_refused, run

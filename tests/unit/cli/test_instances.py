@@ -1,7 +1,5 @@
 """The settings and the addresses of ``nun-db serve`` as an instance."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """``nun-db link`` and ``conflicts``, on in-memory sites."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Keys with a TTL and ephemeral keys still expire after ``nun-db`` has copied them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

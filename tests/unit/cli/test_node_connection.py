@@ -1,7 +1,5 @@
 """The WebSocket of a transfer, against a node in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPException
@@ -15,8 +13,8 @@ import pytest
 from nuntwist.cli import node_connection
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.node_connection import NodeConnection
+from nuntwist.core.protocol.framing import frame
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.protocol.framing import frame
 from nuntwist.testing import Connection, MemoryNode
 
 URL = urlsplit("http://localhost/prefix/")

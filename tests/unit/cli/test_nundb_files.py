@@ -1,7 +1,5 @@
 """Reading NunDB's data files, which these tests build by hand from the documented format."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 
@@ -11,7 +9,7 @@ from hypothesis import strategies as st
 
 from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.errors import CorruptData
-from nuntwist.storage.backups.import_sources import (
+from nuntwist.features.backups.import_sources import (
     OLD,
     databases_in,
     entries_in,

@@ -1,7 +1,5 @@
 """``nun-db oplog``: its output, error messages and exit statuses."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

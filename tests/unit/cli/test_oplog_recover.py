@@ -1,7 +1,5 @@
 """``nun-db oplog recover``, and the ``dump`` filters that help to choose a recovery point."""
 
-from __future__ import annotations
-
 import base64
 import random
 from collections.abc import Iterator
@@ -14,7 +12,7 @@ from twisted.internet.defer import execute
 
 from nuntwist.base.log_entry import SET, Epoch
 from nuntwist.cluster.hard_state import NodeIdentity
-from nuntwist.storage.backups.format import ArchiveReader, archive_of
+from nuntwist.storage.archive_format import ArchiveReader, archive_of
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage

@@ -3,8 +3,6 @@
 After the repair the node must start, and the printed report must be accurate.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import tempfile

@@ -1,7 +1,5 @@
 """``nun-db oplog replay``: writes the entries that a failover has discarded."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nuntwist.base.log_entry import REMOVE, SET, Epoch, LogEntry

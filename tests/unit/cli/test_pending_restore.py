@@ -1,7 +1,5 @@
 """The program that runs a pending restore keeps keys and accounts together."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Callable, Iterator

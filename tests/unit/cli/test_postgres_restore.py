@@ -1,7 +1,5 @@
 """The checks of ``nun-db restore-app`` before it connects to PostgreSQL."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Which characters the command line prints as they are."""
 
-from __future__ import annotations
-
 import shlex
 
 import pytest

@@ -1,7 +1,5 @@
 """A prompt that gets no answer ends its command with one sentence."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

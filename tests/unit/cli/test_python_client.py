@@ -1,7 +1,5 @@
 """The helpers of the subcommands that use the Python client."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

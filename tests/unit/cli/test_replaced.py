@@ -1,7 +1,5 @@
 """A restore keeps the data that it replaces, and its instructions bring that data back."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from collections.abc import Iterator
@@ -14,7 +12,7 @@ import pytest
 from nuntwist.cli import offline_restore, replaced
 from nuntwist.cli.files.backup_folder import BackupFolder
 from nuntwist.cli.output import CliError, interruptible
-from nuntwist.files.stores import NoRoom
+from nuntwist.features.files.stores import NoRoom
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run
 from tests.support.memory_nodes.rules import Site

@@ -1,7 +1,5 @@
 """``nun-db restore``: what it restores, and what it refuses."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

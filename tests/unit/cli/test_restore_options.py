@@ -1,14 +1,12 @@
 """``nun-db restore`` over live data: copies, missing keys, patterns and revoked credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from nuntwist.base.log_entry import REMOVE
-from nuntwist.storage.backups import credentials, restore
+from nuntwist.features.backups import credentials, restore
 from nuntwist.testing import PASSWORD, USER
 from tests.support.memory_nodes import backups
 from tests.support.memory_nodes.fake_node import Network, Run, behind, is_refused, run

@@ -1,7 +1,5 @@
 """A mistake in the rules of an application is reported with its line."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import create_autospec
 

@@ -1,7 +1,5 @@
 """Backups in S3 objects, tested with a fake S3 client."""
 
-from __future__ import annotations
-
 from typing import IO
 
 import pytest

@@ -1,7 +1,5 @@
 """The settings and the supervision of ``nun-db serve``, and the files for its image."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """What the launcher of a server runs, and which backups ``nun-db restore-server`` accepts."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

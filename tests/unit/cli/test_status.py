@@ -1,7 +1,5 @@
 """The rows of ``nun-db status``, built from the responses of an in-memory replica set."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -9,7 +7,7 @@ import pytest
 
 from nuntwist.base.limits import Limits
 from nuntwist.cli.admin import members, without_writes
-from nuntwist.protocol.calls.results import WorkerView
+from nuntwist.core.protocol.calls.results import WorkerView
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDriver, memory_admin
 from tests.support.memory_sets.memory_set import MemorySet

@@ -1,7 +1,5 @@
 """``nun-db types``, and its translation of JSON Schema."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

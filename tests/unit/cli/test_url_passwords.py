@@ -1,14 +1,11 @@
 """No part of a URL's password reaches an error or a log, even if it is not percent-encoded."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.access.rules.issuers import is_safe_url
 from nuntwist.accounts import config as accounts
 from nuntwist.base.postgresql import PostgresConnector
 from nuntwist.client import Invalid
@@ -16,8 +13,9 @@ from nuntwist.client.proxy import proxy_for
 from nuntwist.client.settings import websocket_url
 from nuntwist.cluster.shared_log import nats
 from nuntwist.config import make_config
+from nuntwist.core.sessions.audit import Audit
 from nuntwist.errors import NodeError
-from nuntwist.sessions.audit import Audit
+from nuntwist.model.access.rules.issuers import is_safe_url
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.fake_node import Network, Run, behind, run
 

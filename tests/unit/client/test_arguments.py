@@ -1,7 +1,5 @@
 """The Python client refuses unknown options and wrong types before it sends anything."""
 
-from __future__ import annotations
-
 import inspect
 from datetime import datetime, time, timedelta
 from decimal import Decimal

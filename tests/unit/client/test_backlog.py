@@ -1,7 +1,5 @@
 """Writes that the Python client queued while offline get through the node's rate limits."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``set_many`` combines its writes in transactions, but each key is treated as in a ``set``."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 
@@ -13,8 +11,8 @@ from nuntwist.base.limits import Limits, Quota
 from nuntwist.client.calls.batches import submit_batch
 from nuntwist.client.requests import MAX_IN_FLIGHT, PendingRequest, RequestKind
 from nuntwist.client.waiting import AbortCall
+from nuntwist.core.protocol.calls.results import LoggedIn
 from nuntwist.plugins import ProposedWrite, Refused
-from nuntwist.protocol.calls.results import LoggedIn
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes import stored_files
 from tests.support.memory_nodes.memory_client import MemoryDatabase
@@ -40,7 +38,7 @@ def count_writes(write: ProposedWrite) -> None:
 def db(monkeypatch: pytest.MonkeyPatch) -> MemoryDatabase:
     """A client that combines writes, because the login does not mention the validator."""
     monkeypatch.setattr(
-        "nuntwist.operations.logins.LoggedIn",
+        "nuntwist.core.operations.logins.LoggedIn",
         lambda single_writes, **fields: LoggedIn(**fields),
     )
     return MemoryDatabase(node_with(Validator(count_writes)), "d")

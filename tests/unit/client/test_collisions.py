@@ -18,8 +18,8 @@ from nuntwist.app import App, Context, Refused, Response
 from nuntwist.client import Invalid
 from nuntwist.client.values import encode
 from nuntwist.client.values.unset import encode_arguments, encode_patch
-from nuntwist.plugin_arguments.proposed_write import text_of_plugin_value
-from nuntwist.signatures.results import ResultType
+from nuntwist.features.jobs.signatures.results import ResultType
+from nuntwist.model.plugin_arguments.proposed_write import text_of_plugin_value
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDatabase
 

@@ -1,7 +1,5 @@
 """The choice of a URL. ``conversations.txt`` covers what both clients have in common."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist import client

@@ -5,8 +5,6 @@ events, each as ``[subject, verb, value]``. The same code compares the events of
 the script.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """The reads and writes of the Python client, on an in-memory node."""
 
-from __future__ import annotations
-
 import inspect
 import subprocess
 import sys
@@ -14,8 +12,8 @@ import pytest
 from nuntwist import client
 from nuntwist.client import REMOVE, Versioned, admin, database, requests, twisted
 from nuntwist.client.settings import websocket_url
-from nuntwist.database.database import RESERVED_NAMES
 from nuntwist.errors import ErrorKind
+from nuntwist.model.database import RESERVED_NAMES
 from nuntwist.testing import PASSWORD, USER, MemoryNode
 from tests.support.memory_nodes.json_node import node
 from tests.support.memory_nodes.memory_client import MemoryDatabase, memory_admin

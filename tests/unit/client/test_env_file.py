@@ -1,7 +1,5 @@
 """Reading the ``.env`` file of an application."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

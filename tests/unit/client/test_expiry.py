@@ -1,7 +1,5 @@
 """Counters that reset, the time of expiry, and the recipes of the guide to TTLs."""
 
-from __future__ import annotations
-
 import doctest
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Files in the Python client, in-process access and the command line, on a node in memory."""
 
-from __future__ import annotations
-
 import io
 import os
 import random
@@ -23,7 +21,7 @@ from nuntwist.cli import main
 from nuntwist.client import blocking
 from nuntwist.client.files.chunks import ChunkConnection
 from nuntwist.client.health import HealthCheck
-from nuntwist.operations.in_process.local_database import InProcessDatabase
+from nuntwist.features.plugins.in_process.local_database import InProcessDatabase
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDatabase, MemoryDriver, memory_admin
 

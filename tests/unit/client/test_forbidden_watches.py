@@ -1,8 +1,6 @@
 """A subscription that has overtaken the writes that grant its right is requested again, and one
 that loses its right ends alone."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

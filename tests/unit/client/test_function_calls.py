@@ -1,7 +1,5 @@
 """The Python client calls server functions, estimates the node's time, and refuses patterns."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

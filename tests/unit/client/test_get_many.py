@@ -1,7 +1,5 @@
 """``get_many`` sends its reads at once, and treats each key as ``get`` does."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

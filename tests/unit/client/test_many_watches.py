@@ -1,7 +1,5 @@
 """Watches of single keys that start or stop together share requests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any

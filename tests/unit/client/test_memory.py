@@ -1,7 +1,5 @@
 """The memory of a watch depends on its current keys, not on the number of past changes."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 

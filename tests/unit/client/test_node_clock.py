@@ -1,7 +1,5 @@
 """Corrections of the device's clock, and sleep, do not mislead the Python client."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -3,8 +3,6 @@
 The cases are generated from the signatures. A new call or option fails until it has samples here.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable, Iterator
@@ -17,9 +15,9 @@ from nuntwist.app import App, Context, QueryContext
 from nuntwist.client import NuntwistError, Timeout, WriteTimeout
 from nuntwist.client.calls import options as options_module
 from nuntwist.client.database import Database
-from nuntwist.database.database import JOB_PREFIX
-from nuntwist.operations.context import context as context_module
-from nuntwist.operations.writes.write_kinds import KINDS
+from nuntwist.core.operations.writes.write_kinds import KINDS
+from nuntwist.features.plugins.context import context as context_module
+from nuntwist.model.database import JOB_PREFIX
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDatabase, memory_admin
 

@@ -1,7 +1,5 @@
 """Selecting an HTTP proxy from the environment, and parsing its response to CONNECT."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

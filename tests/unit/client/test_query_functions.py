@@ -1,7 +1,5 @@
 """The Python client and the command line read and watch query functions."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The table and the programs of docs/guide/redis.md, against a node in memory."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ The calls are those of ``Database``, so a new one fails until it has a case here
 tests/integration/javascript/session_states.test.mjs does the same for the JavaScript client.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 from collections.abc import Callable

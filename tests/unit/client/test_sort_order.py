@@ -1,7 +1,5 @@
 """``order_by`` is refused for a field whose declared type is stored as text with another order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The connections of the client for Twisted, on a reactor in memory."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 from unittest.mock import Mock

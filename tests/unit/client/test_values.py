@@ -1,7 +1,5 @@
 """Values are unchanged after the Python client has encoded and decoded them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime

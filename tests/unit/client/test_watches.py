@@ -1,7 +1,5 @@
 """The watches and listeners of the Python client, on an in-memory node."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable
@@ -12,7 +10,7 @@ import pytest
 
 from nuntwist import client
 from nuntwist.client import Message, state
-from nuntwist.operations.watches import MAX_VISITOR_PATTERNS
+from nuntwist.core.operations.watches import MAX_VISITOR_PATTERNS
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.json_node import node
 from tests.support.memory_nodes.memory_client import MemoryDatabase

@@ -1,7 +1,5 @@
 """The WebSocket of the Python clients, through its subclasses for asyncio and Twisted."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 from unittest.mock import Mock

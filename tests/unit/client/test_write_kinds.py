@@ -1,7 +1,5 @@
 """Both clients know the same kinds of write as the node."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil
@@ -18,7 +16,7 @@ from nuntwist.client.presence import EphemeralKeys
 from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.values import Body
 from nuntwist.client.write_kinds import WRITE_KINDS, ClientWriteKind
-from nuntwist.operations.writes.write_kinds import KINDS
+from nuntwist.core.operations.writes.write_kinds import KINDS
 from tests.support.documents import ROOT
 
 PRINT_TABLE = """

@@ -1,7 +1,5 @@
 """An arbiter that is connected to any node resolves the conflicts of the whole replica set."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.cluster.arbiters import WAIT_SECONDS

@@ -1,7 +1,5 @@
 """The durable state of a node: its id, its highest epoch, and whether its log is complete."""
 
-from __future__ import annotations
-
 import errno
 import json
 import random

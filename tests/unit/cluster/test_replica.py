@@ -1,15 +1,13 @@
 """A secondary applies committed entries, and has the same state and events as the primary."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from nuntwist.base.log_entry import VALUE
-from nuntwist.database.database import SHARDS
-from nuntwist.database.view import View
 from nuntwist.errors import StorageUnavailable
+from nuntwist.model.database import SHARDS
+from nuntwist.model.view import View
 from nuntwist.server.replicas import replica_of
 from nuntwist.storage.oplog.record import split
 from nuntwist.testing import LineConnection, MemoryNode

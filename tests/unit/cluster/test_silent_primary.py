@@ -1,7 +1,5 @@
 """A primary that is silent for a few seconds keeps its role, and one that is lost is replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A node whose state is not current reports that to its clients, in every dialect."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.storage.oplog.log import FileOplog

@@ -1,7 +1,5 @@
 """A full node admits its admin through the spare slots, and nobody else."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from typing import Any
@@ -9,10 +7,10 @@ from typing import Any
 import pytest
 from twisted.internet.address import IPv4Address
 
+from nuntwist.core.sessions.session import NODE_FULL
 from nuntwist.net.connection_limits import ADMIN_LOGIN_SECONDS, PolicySettings
 from nuntwist.net.connection_slots import ADMIN_SLOTS, SPARE, SlotPriority
 from nuntwist.net.tcp import TcpFactory
-from nuntwist.sessions.session import NODE_FULL
 from nuntwist.testing import MemoryNode, MemoryTransport
 
 PROXY = "192.0.2.1"

@@ -1,7 +1,5 @@
 """A node listens on each address of a name, and shares a port between IPv4 and IPv6."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The timers of a node, on a reactor whose wall clock is set forwards and backwards."""
 
-from __future__ import annotations
-
 import weakref
 from queue import SimpleQueue
 from typing import Any

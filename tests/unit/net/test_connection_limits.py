@@ -1,7 +1,5 @@
 """Limits on the number of connections, in total and per address."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

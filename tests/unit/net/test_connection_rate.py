@@ -1,7 +1,5 @@
 """The command rate limit delays a fast client, keeps its order, and affects no other client."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.net.connection_limits import PolicySettings

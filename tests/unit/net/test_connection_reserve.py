@@ -1,7 +1,5 @@
 """A node that is full of WebSockets still renews tokens, and lets newcomers wait."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

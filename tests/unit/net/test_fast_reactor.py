@@ -4,8 +4,6 @@ A burst is read over several iterations. Connections from other nodes, and socke
 later, do not wait for the whole burst.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Arbitrary bytes from a client log no failure, change no data and leak no memory."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 
@@ -11,7 +9,7 @@ from hypothesis import strategies as st
 from twisted.logger import LogEvent, LogLevel, globalLogPublisher
 
 from nuntwist.base.limits import Limits
-from nuntwist.protocol.classic.commands import BY_WORD
+from nuntwist.core.protocol.classic.commands import BY_WORD
 from nuntwist.testing import Connection, FrameConnection, LineConnection, MemoryNode, client_frame
 from tests.support.cases import CAMPAIGN
 

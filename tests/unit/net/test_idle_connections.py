@@ -1,7 +1,5 @@
 """At a connection limit, idle HTTP connections give way first, and without a warning."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Incomplete input of all connections shares one memory limit."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest
@@ -9,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address
 
+from nuntwist.core.protocol.framing import MAX_PARTS, LineFramer
 from nuntwist.net.buffer_memory import COUNTED_BYTES, BufferMemory
 from nuntwist.net.connection_limits import PolicySettings
-from nuntwist.protocol.framing import MAX_PARTS, LineFramer
 from nuntwist.testing import Connection, MemoryNode, MemoryTransport, client_frame
 
 REQUEST = (

@@ -1,7 +1,5 @@
 """Large requests wait for memory, and large responses are refused visibly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from unittest.mock import Mock
@@ -10,6 +8,7 @@ import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
 
+from nuntwist.core.sessions.eviction import STALL_SECONDS
 from nuntwist.net import large_requests
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.large_requests import (
@@ -19,7 +18,6 @@ from nuntwist.net.large_requests import (
     NO_ROOM,
     STANDSTILL_SECONDS,
 )
-from nuntwist.sessions.eviction import STALL_SECONDS
 from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport, client_frame
 from tests.support.cases import one_measured
 

@@ -1,7 +1,5 @@
 """A proxy that is not configured for WebSocket is reported in the server log."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 

@@ -1,7 +1,5 @@
 """Which origins may connect by WebSocket and send commands over HTTP."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

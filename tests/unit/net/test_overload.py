@@ -1,7 +1,5 @@
 """How a node admits WebSocket clients that arrive faster than it can serve them."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 from unittest.mock import Mock
@@ -10,10 +8,10 @@ import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
 
+from nuntwist.core.scheduling.scheduler import MANY_ADDRESSES
+from nuntwist.core.sessions.cpu_usage import NEWCOMERS
 from nuntwist.net.http.handlers import HttpHandler
 from nuntwist.net.proxy import TrustedProxies
-from nuntwist.scheduling.scheduler import MANY_ADDRESSES
-from nuntwist.sessions.cpu_usage import NEWCOMERS
 from nuntwist.testing import UPGRADE, MemoryNode, MemoryTransport
 from tests.support.memory_nodes.busy_node import MS, BusyClock, call, page_at, run
 from tests.support.memory_nodes.rules import Site

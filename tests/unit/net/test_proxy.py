@@ -1,7 +1,5 @@
 """Client addresses behind a proxy: only trusted proxies are believed, and bad headers are safe."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 
@@ -15,6 +13,7 @@ from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 
 from nuntwist.config import make_config
+from nuntwist.core.sessions.input import Reason
 from nuntwist.errors import ConfigError
 from nuntwist.net.busy_response import TRY_AGAIN_LATER
 from nuntwist.net.connection_limits import ConnectionPolicy, PolicySettings
@@ -34,7 +33,6 @@ from nuntwist.net.proxy import (
 )
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.net.websocket import WebSocketFactory
-from nuntwist.sessions.input import Reason
 from nuntwist.testing import MemoryNode, MemoryTransport
 
 PROXY = "10.0.0.7"

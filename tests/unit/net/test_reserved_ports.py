@@ -1,7 +1,5 @@
 """A low port is bound early, and only on the interface that its endpoint names."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 from unittest.mock import MagicMock

@@ -1,7 +1,5 @@
 """TCP clients: the greeting, line framing, half-close and back-pressure."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.interfaces import IHalfCloseableProtocol
 from zope.interface.verify import verifyObject

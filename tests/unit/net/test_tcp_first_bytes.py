@@ -1,7 +1,5 @@
 """Connections that are refused because of their first bytes."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.logger import LogEvent, globalLogPublisher
 

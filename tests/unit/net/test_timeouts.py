@@ -1,7 +1,5 @@
 """Timeouts for handshakes, commands and silence. Delays caused by the node do not count."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 
@@ -10,11 +8,11 @@ from twisted.logger import LogEvent, globalLogPublisher
 
 from nuntwist.base.limits import Limits
 from nuntwist.config import make_config
+from nuntwist.core.sessions.input import Reason
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import set_socket_options
 from nuntwist.server.configured_limits import policy_settings
 from nuntwist.server.memory_budget import memory_budget
-from nuntwist.sessions.input import Reason
 from nuntwist.testing import (
     Connection,
     FrameConnection,

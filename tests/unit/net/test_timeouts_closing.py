@@ -1,7 +1,5 @@
 """The timeout queue, and closing connections whose clients do not cooperate."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
@@ -15,10 +13,10 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 
+from nuntwist.core.protocol.calls.call import DeclaredOperation
+from nuntwist.core.sessions.input import Reason
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.timeouts import CLOSING_SECONDS, EXPIRED_AT_ONCE, Closing, ConnectionTimeout
-from nuntwist.protocol.calls.call import DeclaredOperation
-from nuntwist.sessions.input import Reason
 from nuntwist.testing import Connection, HeapClock, MemoryNode, MemoryTransport, client_frame
 
 # -- timeouts --

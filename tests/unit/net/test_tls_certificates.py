@@ -1,7 +1,5 @@
 """Certificates are checked daily, with a warning when they are expired or about to expire."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

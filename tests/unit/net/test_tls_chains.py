@@ -1,7 +1,5 @@
 """The certificates that a handshake sends, for each way to arrange them in files."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Failed TLS handshakes are counted, and logged with a reason that an operator can act on."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Iterator
 from pathlib import Path

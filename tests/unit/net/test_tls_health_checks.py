@@ -1,7 +1,5 @@
 """A node that runs one long task after another still responds to health checks over TLS."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 from pathlib import Path
@@ -11,9 +9,9 @@ import pytest
 from twisted.internet.ssl import PrivateCertificate
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
+from nuntwist.core.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN
 from nuntwist.net.tls import ReloadableContext
 from nuntwist.net.tls_transport import TlsTransport
-from nuntwist.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN
 from nuntwist.testing import MemoryNode, MemoryTransport
 from tests.support.cases import one_measured
 from tests.support.inputs.certificates import Authority

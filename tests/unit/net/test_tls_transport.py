@@ -1,7 +1,5 @@
 """TLS input is processed in pieces, and its CPU time is charged to the client that sent it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 
@@ -12,10 +10,10 @@ from twisted.internet.ssl import KeyPair, PrivateCertificate
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
+from nuntwist.core.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN
 from nuntwist.net.timeouts import has_unread_input
 from nuntwist.net.tls import ReloadableContext
 from nuntwist.net.tls_transport import PIECE, READ_SECONDS, TlsTransport
-from nuntwist.sessions.cpu_usage import HANDSHAKES, NOT_LOGGED_IN
 from nuntwist.testing import MemoryNode, MemoryTransport
 from tests.support.inputs.certificates import Authority
 from tests.support.inputs.tls_records import RecordWriter

@@ -1,7 +1,5 @@
 """WebSocket clients: RFC 6455 conformance, the order of commands, and fairness during floods."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

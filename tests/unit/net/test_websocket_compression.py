@@ -1,7 +1,5 @@
 """``permessage-deflate``: negotiation, what is compressed, and the cost of hostile input."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys
@@ -11,10 +9,10 @@ from typing import Any
 import pytest
 
 from nuntwist.base.limits import Limits
+from nuntwist.core.protocol import compression
+from nuntwist.core.protocol.jsonrpc import methods
+from nuntwist.core.protocol.jsonrpc.parameters import LoginParams
 from nuntwist.net.websocket_frames import AT_ONCE
-from nuntwist.protocol import compression
-from nuntwist.protocol.jsonrpc import methods
-from nuntwist.protocol.jsonrpc.parameters import LoginParams
 from nuntwist.testing import Connection, MemoryNode, PageConnection, client_frame
 from tests.support.inputs.compression import (
     OFFER,

@@ -3,8 +3,6 @@
 Each frame is delivered whole, byte by byte, and directly after a valid frame.
 """
 
-from __future__ import annotations
-
 import itertools
 import struct
 

@@ -1,7 +1,5 @@
 """The parts of a node that is a whole process."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from pathlib import Path

@@ -1,16 +1,14 @@
 """How a stopping node disconnects its clients, and how long it waits for them."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 from twisted.logger import Logger
 
 from nuntwist.config import NodeConfig
+from nuntwist.core.sessions import lifecycle
+from nuntwist.core.sessions.input import Reason
 from nuntwist.server.client_ports import ClientPorts
-from nuntwist.sessions import lifecycle
-from nuntwist.sessions.input import Reason
 from nuntwist.testing import UPGRADE, Connection, MemoryNode
 
 CLOSE_FRAME = "<opcode 8>"

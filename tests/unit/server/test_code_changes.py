@@ -1,7 +1,5 @@
 """Which changes to an application's folder are reported when a child process is replaced."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from types import SimpleNamespace

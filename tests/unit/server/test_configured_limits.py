@@ -1,7 +1,5 @@
 """The limits and the advice about overload fit the node's settings."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A copied data directory holds its stored jobs, and a declared move releases them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -9,7 +7,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from nuntwist.app import JobDatabase
-from nuntwist.operations.in_process.local_database import InProcessDatabase
+from nuntwist.features.plugins.in_process.local_database import InProcessDatabase
 from nuntwist.server.copies import SIGNAL
 from tests.simulation.node import SimulatedNode
 from tests.support.memory_nodes.jobs import new_app

@@ -1,7 +1,5 @@
 """A copy never changes its original, and a moved node resumes once that is declared."""
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """When files of a running node are deleted, it refuses writes and logs a critical message."""
 
-from __future__ import annotations
-
 import random
 
 import pytest
@@ -10,10 +8,10 @@ from twisted.logger import LogLevel, capturedLogs, formatEvent
 from twisted.python.components import proxyForInterface
 
 from nuntwist.cluster.hard_state import FILE_NAME, NodeIdentity
+from nuntwist.core.snapshots.schedule import Schedule
 from nuntwist.interfaces import IOplog
 from nuntwist.server.deleted_files import CHECK_SECONDS, DeletedFiles
 from nuntwist.storage.oplog.log import FileOplog
-from nuntwist.storage.snapshots.schedule import Schedule
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.restarts import snapshot, using

@@ -1,14 +1,12 @@
 """Which rules a single node has after a series of starts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from nuntwist.access.rules import parser
 from nuntwist.errors import StartError
+from nuntwist.model.access.rules import parser
 from nuntwist.server import deployment
 from nuntwist.storage.data_directory import MemoryFiles, replace_durably
 from nuntwist.testing import MemoryNode

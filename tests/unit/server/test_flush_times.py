@@ -1,7 +1,5 @@
 """The histogram of flushes, for the built-in log and for those of plugins."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
@@ -13,7 +11,7 @@ from nuntwist import NodeConfig
 from nuntwist.base.metrics import Counters
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.cluster.hard_state import NodeIdentity
-from nuntwist.operations.plugin_calls import PluginCalls
+from nuntwist.core.operations.plugin_calls import PluginCalls
 from nuntwist.server import backends
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog

@@ -1,7 +1,5 @@
 """The parts of a node share one lifecycle."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock, call
 
 from nuntwist.base.lifecycle import NodePart

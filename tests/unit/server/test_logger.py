@@ -1,7 +1,5 @@
 """The server log: formats, escaping, hidden secrets, floods, and blocked or failing outputs."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import errno

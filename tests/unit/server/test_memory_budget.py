@@ -1,19 +1,17 @@
 """The memory budget, and the tables that must not grow with visitors who have left."""
 
-from __future__ import annotations
-
 import weakref
 from dataclasses import replace
 
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.access.rules.definitions import Rate
-from nuntwist.access.rules.rate_limits import TokenBuckets
 from nuntwist.base.limits import Limits
 from nuntwist.config import NodeConfig
+from nuntwist.core.sessions.cpu_usage import REMEMBERED, CpuAccounts
+from nuntwist.model.access.rules.definitions import Rate
+from nuntwist.model.access.rules.rate_limits import TokenBuckets
 from nuntwist.server.configured_limits import node_limits
 from nuntwist.server.memory_budget import MemoryBudget, memory_budget, with_accounts_server
-from nuntwist.sessions.cpu_usage import REMEMBERED, CpuAccounts
 from nuntwist.settings import GIB, MIB
 from nuntwist.testing import MemoryNode
 from tests.support.documents import ROOT

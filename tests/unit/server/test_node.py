@@ -1,11 +1,9 @@
 """How the parts of a node are connected."""
 
-from __future__ import annotations
-
 from nuntwist.app.uploads.unfinished import UnfinishedUploads
-from nuntwist.database.database import LIFETIME_PREFIX
-from nuntwist.database.file_records import FILE_PREFIX
-from nuntwist.files.sweep import Sweeper
+from nuntwist.features.files.sweep import Sweeper
+from nuntwist.model.database import LIFETIME_PREFIX
+from nuntwist.model.file_records import FILE_PREFIX
 from nuntwist.testing import MemoryNode
 
 

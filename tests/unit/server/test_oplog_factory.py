@@ -1,7 +1,5 @@
 """A node with another operation log than the built-in one."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist import NodeConfig, NodeService

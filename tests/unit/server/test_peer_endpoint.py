@@ -1,7 +1,5 @@
 """The IP addresses that a node dials for the address of another node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A node whose storage or log comes from a plugin that fails or hangs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from types import SimpleNamespace
@@ -15,10 +13,10 @@ from twisted.logger import capturedLogs, formatEvent
 from nuntwist.base.log_entry import Epoch
 from nuntwist.base.metrics import Counters
 from nuntwist.base.time_limit import TimeLimit
+from nuntwist.core.operations.hanging_calls import HANG_SECONDS
+from nuntwist.core.operations.plugin_calls import PluginCalls
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import ISnapshotWriter, IStorage
-from nuntwist.operations.hanging_calls import HANG_SECONDS
-from nuntwist.operations.plugin_calls import PluginCalls
 from nuntwist.server.plugin_backends import PluginOplog, PluginStorage
 from nuntwist.storage.recovery import Recovery
 from nuntwist.testing import HeapClock, MemoryNode, MemoryOplog, memory_storage

@@ -1,7 +1,5 @@
 """Records of Python's ``logging`` module are written to the server log."""
 
-from __future__ import annotations
-
 import json
 import logging
 

@@ -1,7 +1,5 @@
 """A node announces readiness only when it serves, but systemd waits only for a limited time."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 from twisted.logger import Logger, formatEvent
 

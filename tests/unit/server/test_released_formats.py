@@ -4,8 +4,6 @@ These are the data directories and the backups of a linked database with rules.
 tests/recorded/releases/README.md describes them, and the samples that need real processes.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node does not dial an address to which it has no route."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

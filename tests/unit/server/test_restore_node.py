@@ -1,7 +1,5 @@
 """The temporary node of a restore accepts only as much data as the real node can load."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

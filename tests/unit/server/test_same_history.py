@@ -3,8 +3,6 @@
 In these tests, a reader stands in for the worker.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

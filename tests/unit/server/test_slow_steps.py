@@ -1,7 +1,5 @@
 """Code that blocks the reactor is logged with its cause, and not mistaken for a paused process."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from typing import Any
@@ -11,8 +9,8 @@ from twisted.internet.task import Clock
 from twisted.logger import Logger, formatEvent
 
 from nuntwist.base.metrics import Counters
+from nuntwist.core.pipeline import dispatch
 from nuntwist.net.clock import CHECK_SECONDS
-from nuntwist.pipeline import dispatch
 from nuntwist.server import slow_steps
 from nuntwist.testing import MemoryNode
 

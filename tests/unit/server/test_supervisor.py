@@ -1,7 +1,5 @@
 """The main process reports a worker that does not respond, and replaces it."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from typing import Any

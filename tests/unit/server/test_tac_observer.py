@@ -1,7 +1,5 @@
 """The log observer that a .tac file sets: it is kept, and gets no secrets."""
 
-from __future__ import annotations
-
 import io
 import logging
 from typing import Any

@@ -1,7 +1,5 @@
 """The thread pools of a node."""
 
-from __future__ import annotations
-
 import threading
 import weakref
 from contextlib import ExitStack

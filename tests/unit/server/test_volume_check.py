@@ -1,7 +1,5 @@
 """A server in a container starts only if its data outlasts the container."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

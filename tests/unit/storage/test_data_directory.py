@@ -1,7 +1,5 @@
 """The file layer: complete writes, atomic replacement, and the in-memory disk with its faults."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

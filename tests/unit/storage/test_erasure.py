@@ -1,7 +1,5 @@
 """After ``snapshot true`` and ``oplog-clean``, no file of a node holds a removed value."""
 
-from __future__ import annotations
-
 import errno
 from base64 import b64encode
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A whole node on a slow, full or failing disk: its responses, its events, and its restart."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """A new data directory gets a ``.gitignore`` that excludes all of its files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from nuntwist.storage.data_directory import DiskFiles

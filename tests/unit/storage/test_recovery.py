@@ -1,7 +1,5 @@
 """The state that a node recovers after it was killed at any moment."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

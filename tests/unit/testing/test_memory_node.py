@@ -1,7 +1,5 @@
 """The test harness itself: ``HeapClock`` acts like Twisted's clock, and clients like real ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@
 ``make test-long``.
 """
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

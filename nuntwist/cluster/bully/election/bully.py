@@ -38,8 +38,6 @@ again as soon as a majority responds in its epoch. This affects only when an ele
 member that has voted in a later epoch responds with ``StaleEpoch``, which does not renew the lease.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection
 from typing import Any, Final

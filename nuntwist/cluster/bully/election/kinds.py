@@ -5,8 +5,6 @@ state machine on a node.
 (:class:`nuntwist.interfaces.IElectionKind`, docs/reference/plugins.md).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, cast

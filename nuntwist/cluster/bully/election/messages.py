@@ -17,8 +17,6 @@ won it. The names in brackets are those of NunDB.
 ====================  ============================================================================
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from nuntwist.base.log_entry import Position

@@ -1,7 +1,5 @@
 """Wraps the election of a plugin, so that its exceptions cannot interrupt the node's own work."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred, fail

@@ -1,7 +1,5 @@
 """Counts the votes of an election, compares the voters' logs, and computes the primary's lease."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Set
 from typing import Final
 

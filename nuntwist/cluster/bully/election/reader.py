@@ -1,7 +1,5 @@
 """How a reader finds its primary."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from twisted.internet.defer import Deferred, fail

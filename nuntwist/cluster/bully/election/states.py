@@ -1,7 +1,5 @@
 """The states of an election, the table of all transitions, and the effects that it returns."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final

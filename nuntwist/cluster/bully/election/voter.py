@@ -1,7 +1,5 @@
 """The interface between an election and its node: what the election may read, store and report."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque
@@ -17,7 +15,7 @@ from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.election.quorum import is_quorum
 from nuntwist.cluster.bully.membership.peers import BullyPeers
 from nuntwist.cluster.hard_state import NodeIdentity
-from nuntwist.commit.log_health import LogHealth
+from nuntwist.core.commit.log_health import LogHealth
 from nuntwist.interfaces import IElection, IElectionEvents, IOplog, IVoter
 
 TRANSITIONS: Final = 100

@@ -16,8 +16,6 @@ that was on disk, which is written with each epoch, after a truncation, and at a
 a start, a log that ends before that index has lost entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.logger import Logger

@@ -12,8 +12,6 @@ epoch is (Ongaro's correction of 2015 to single-server changes). So a majority o
 one of the new list share a node, and different lists cannot elect two primaries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping
 
 from twisted.internet.defer import Deferred, fail

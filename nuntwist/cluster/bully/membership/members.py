@@ -26,8 +26,6 @@ replica set.
 ================  ================================================================================
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
@@ -64,7 +62,7 @@ class Hello(PeerMessage):
     :ivar plugins: the names of its plugins, in their order.
     :ivar reader: whether it is a reader, which never becomes a member.
     :ivar rule_settings: the settings in access rules that the sender supports, among
-        :data:`nuntwist.access.rule_compatibility.NEW_SETTINGS`.
+        :data:`nuntwist.model.access.rule_compatibility.NEW_SETTINGS`.
     :ivar unsettled: whether the sender may be a copy (:mod:`nuntwist.server.copies`).
     :ivar restored: the snapshots from which it has started, until it is a member.
     :ivar refused: the ids of the replica sets that lack those snapshots.

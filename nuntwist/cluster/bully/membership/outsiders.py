@@ -3,8 +3,6 @@
 No message may advise discarding a data directory that could hold the only good data.
 """
 
-from __future__ import annotations
-
 from twisted.logger import Logger
 
 from nuntwist.cluster.bully.election.voter import Voter

@@ -3,8 +3,6 @@
 Such a node is not refused, because the nodes differ for a while during a rolling restart.
 """
 
-from __future__ import annotations
-
 from twisted.logger import Logger
 
 from nuntwist.cluster.bully.membership.members import Hello

@@ -1,7 +1,5 @@
 """The members of a Bully replica set as one node knows them, and its connections to them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Set
 

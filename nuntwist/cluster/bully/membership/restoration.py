@@ -17,8 +17,6 @@ the replica set. The nomination is needed because the nodes may all be configure
 of a single node, which is then the only one that can count them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from datetime import UTC, datetime
 from typing import Final

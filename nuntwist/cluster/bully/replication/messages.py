@@ -10,8 +10,6 @@ Each message carries the *number* of the epoch that the primary serves.
 ==================  ==============================================================================
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from nuntwist.base.log_entry import Epoch, Position

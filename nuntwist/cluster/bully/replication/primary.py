@@ -11,8 +11,6 @@ count until they have caught up:
 A reader gets the stream too, and never counts towards a majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import partial
 

@@ -5,8 +5,6 @@ If the local log refuses records, as on a full disk, replication is retried ever
 stops following if committed entries would be lost, or if its data directory is gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -16,8 +16,6 @@ Heartbeats share the connection and wait behind those records. So the limit shri
 acknowledgements are slow, and grows when they are fast.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -7,7 +7,7 @@ manifest lists are removed later.
 
 - ``kinds``: creates the storage that the configuration selects; plugins can add others.
 - ``manifest``: the format of a manifest. A partition file is an archive
-  (:mod:`nuntwist.storage.backups.format`).
+  (:mod:`nuntwist.storage.archive_format`).
 - ``disk``: stores snapshots in the data directory.
 - ``inspect``: verifies these files without loading them.
 - ``s3``: copies these files to a bucket after each round of snapshots, and downloads them for a

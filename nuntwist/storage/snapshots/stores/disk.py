@@ -9,8 +9,6 @@ With ``NUN_STORAGE_STRATEGY=s3``, the files are also copied to a bucket after ea
 snapshots (:mod:`nuntwist.storage.snapshots.stores.s3`).
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable, Collection, Sequence
@@ -27,7 +25,7 @@ from nuntwist.base.file_access import Files, Handle, InThread
 from nuntwist.base.log_entry import ADMIN_ID, LogEntry
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
-from nuntwist.storage.backups.format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
+from nuntwist.storage.archive_format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
 from nuntwist.storage.data_directory import WriteBack, pieces_of, write_all
 from nuntwist.storage.snapshots.stores.manifest import (
     MANIFEST,

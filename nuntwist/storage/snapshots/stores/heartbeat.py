@@ -12,8 +12,6 @@ This is no lock: the conditional writes of the manifest still decide which node 
 another node has written it, such as a successor that started after its crash.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 import time

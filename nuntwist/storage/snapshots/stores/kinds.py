@@ -4,13 +4,11 @@
 (:class:`nuntwist.interfaces.IStorageKind`, docs/reference/plugins.md).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IStorage, IStorageKind
-from nuntwist.plugin_arguments.storage_setup import StorageSetup
+from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.plugin_loading import find_plugin, starting
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.heartbeat import PrefixHeartbeat

@@ -8,8 +8,6 @@ The first line holds the format version and a checksum. Each further line descri
 JSON, so that an operator can read it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterable
@@ -49,7 +47,7 @@ class PartitionFile:
     """One partition file of a snapshot.
 
     :ivar name: the name of the file.
-    :ivar checksum: the checksum of the archive in it (:mod:`nuntwist.storage.backups.format`).
+    :ivar checksum: the checksum of the archive in it (:mod:`nuntwist.storage.archive_format`).
     """
 
     name: str

@@ -3,8 +3,6 @@
 Every S3 client of nuntwist has them, so no caller needs to know how the services differ.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from functools import partial
 from hashlib import md5

@@ -1,8 +1,6 @@
 """Builds large messages by repeating small parts in their *slots*: the places where a protocol
 allows repetition, such as HTTP headers or WebSocket frames."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import count, product

@@ -1,7 +1,5 @@
 """Runs inside the node's process, and writes its reactor stalls and memory usage to a file."""
 
-from __future__ import annotations
-
 import gc
 import mmap
 import pickle

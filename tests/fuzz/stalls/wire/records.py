@@ -4,8 +4,6 @@ OpenSSL does the handshake. With TLS 1.3 this module then encrypts the records i
 sections 5.2 and 7), because pyOpenSSL can send neither a KeyUpdate nor an empty record.
 """
 
-from __future__ import annotations
-
 import hmac
 from contextlib import suppress
 from functools import cache

@@ -4,8 +4,6 @@ The node is stopped with SIGSTOP while a wave begins to send, and while the conn
 of that reaches it in one iteration of its reactor, however slow this process is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

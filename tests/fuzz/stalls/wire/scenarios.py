@@ -1,7 +1,5 @@
 """Turns a seed into a scenario. The seed ``w7.3`` is ``w7`` after the mutation ``3``."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, Final

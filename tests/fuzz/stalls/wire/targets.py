@@ -5,16 +5,14 @@ To search another HTTP resource, add to ``TARGETS`` a function that returns the 
 chunks and pipelined requests, and with every kind of login and TLS client.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from typing import Final
 
 from nuntwist.app.routes.definitions import DEFAULT_MAX_BYTES
 from nuntwist.base.limits import Limits
+from nuntwist.core.protocol.framing import frame_head
 from nuntwist.net.connection_limits import MAX_HEAD
-from nuntwist.protocol.framing import frame_head
 from nuntwist.testing import MemoryNode
 from tests.fuzz.stalls.wire.grammar import Grammar, Message
 

@@ -1,8 +1,6 @@
 """Checks that a seed always generates the same scenario, and that each repeatable place (slot) in
 each kind of message is filled by some seed."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.fuzz.stalls.wire.grammar import Grammar

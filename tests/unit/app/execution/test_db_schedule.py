@@ -1,7 +1,5 @@
 """``db.schedule`` and ``db.cancel`` in jobs, and on behalf of an address, as in routes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -9,8 +7,8 @@ from pydantic import BaseModel, Field
 
 from nuntwist import client
 from nuntwist.app import App, Database, JobDatabase
-from nuntwist.database.jobs import header_of
-from nuntwist.operations.in_process.local_driver import LocalDriver
+from nuntwist.features.plugins.in_process.local_driver import LocalDriver
+from nuntwist.model.jobs import header_of
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start
 from tests.support.memory_nodes.plugins import result
@@ -99,7 +97,7 @@ def test_the_share_and_the_growth_of_an_address_apply_on_a_secondary(
     app: App, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The share of an address is then its minimum, one job.
-    monkeypatch.setattr("nuntwist.jobs.records.ADDRESS_PERCENT", 0)
+    monkeypatch.setattr("nuntwist.features.jobs.records.ADDRESS_PERCENT", 0)
     nodes = MemorySet(plugins=lambda place: [app])
     nodes.run(5)
     primary = nodes.nodes[nodes.primary()]

@@ -1,7 +1,5 @@
 """A plain ``def`` job runs in a thread, and nothing that it does blocks the node."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

@@ -1,7 +1,5 @@
 """The functions of docs/guide/functions.md and jobs.md, run on an in-memory node."""
 
-from __future__ import annotations
-
 import smtplib
 from typing import Any
 from unittest.mock import MagicMock

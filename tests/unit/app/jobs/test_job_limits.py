@@ -1,7 +1,5 @@
 """How many jobs a database stores, who may fill it, and what many jobs cost."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest
@@ -10,7 +8,7 @@ from twisted.logger import capturedLogs, formatEvent
 from nuntwist.app import App, JobDatabase, Refused
 from nuntwist.app.jobs import runner
 from nuntwist.base.limits import Limits
-from nuntwist.database import jobs as stored_jobs
+from nuntwist.model import jobs as stored_jobs
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.busy_node import page_at
 from tests.support.memory_nodes.jobs import ask, new_app, schedule, start, states

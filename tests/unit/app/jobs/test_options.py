@@ -1,7 +1,5 @@
 """The attempts of a job, the aliases of cron, and the metrics of each function."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 
@@ -10,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.app import JobDatabase
 from nuntwist.app.jobs.outcomes import retry_delay
-from nuntwist.jobs.cron import Cron
+from nuntwist.features.jobs.cron import Cron
 from nuntwist.net.http.monitoring import Monitoring
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start
 

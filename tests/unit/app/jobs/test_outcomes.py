@@ -1,7 +1,5 @@
 """What is stored, counted and logged about a job at the start and at the end of its runs."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 
@@ -12,7 +10,7 @@ from twisted.python.failure import Failure
 from nuntwist.app.jobs.outcomes import INTERRUPTED, PREDECESSOR_INTERRUPTED, Outcomes
 from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.base.metrics import Counters
-from nuntwist.database.jobs import Header, header_of
+from nuntwist.model.jobs import Header, header_of
 
 NOW = 50_000
 

@@ -1,7 +1,5 @@
 """Jobs on a node whose flushes are slow."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,7 +9,7 @@ from twisted.internet.task import deferLater
 from nuntwist.app import Context, JobDatabase
 from nuntwist.app.jobs.rounds import Rounds
 from nuntwist.app.jobs.runs import RunStage
-from nuntwist.jobs.definitions import MAX_RUNNING
+from nuntwist.features.jobs.definitions import MAX_RUNNING
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing import MemoryNode

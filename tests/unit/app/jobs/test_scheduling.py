@@ -1,7 +1,5 @@
 """Job scheduling: keys, cron, concurrency, fairness between addresses, crashes and clean stops."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -11,8 +9,8 @@ from twisted.internet.defer import Deferred
 
 from nuntwist.app import App, Context, JobDatabase
 from nuntwist.app.jobs.queue import JobQueue, QueuedJob
-from nuntwist.jobs.cron import Cron
-from nuntwist.jobs.records import storage_key
+from nuntwist.features.jobs.cron import Cron
+from nuntwist.features.jobs.records import storage_key
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.jobs import ask, jobs, new_app, schedule, start, states
 from tests.support.memory_nodes.restarts import killed

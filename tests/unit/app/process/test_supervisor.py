@@ -1,7 +1,5 @@
 """The supervisor replaces application processes without disturbing the runs of others."""
 
-from __future__ import annotations
-
 import pickle
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """``context.paginate``, in the function of docs/guide/paging.md."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode
 from typing import Any
 

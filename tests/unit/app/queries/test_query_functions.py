@@ -1,7 +1,5 @@
 """Query functions on one node: read sets, sharing, rights, errors and the queue of reruns."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -12,8 +10,8 @@ import pytest
 from nuntwist.app import App, Id, QueryContext, Refused
 from nuntwist.base.limits import Limits
 from nuntwist.base.time_limit import Interrupted
-from nuntwist.database.queries.field_index import FieldIndex
-from nuntwist.sessions.query_results import MAX_GROUPS
+from nuntwist.core.sessions.query_results import MAX_GROUPS
+from nuntwist.model.queries.field_index import FieldIndex
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
 from tests.support.memory_nodes.busy_node import BusyClock, call, send
 from tests.support.memory_nodes.rules import Site

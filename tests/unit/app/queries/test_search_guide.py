@@ -1,7 +1,5 @@
 """The recipes for search in docs/guide/search.md, run on an in-memory node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.support.documents import ROOT, block

@@ -1,7 +1,5 @@
 """A session that watches a query function keeps writing while its responses are parked."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -9,8 +7,8 @@ import pytest
 
 from nuntwist.app import App, Context, QueryContext
 from nuntwist.base.limits import Limits
+from nuntwist.core.watches.query_reruns import MAX_WAIT
 from nuntwist.testing import MemoryNode, PageConnection, client_frame
-from nuntwist.watches.query_reruns import MAX_WAIT
 from tests.support.memory_nodes.busy_node import BusyClock, call
 
 WRITES: dict[str, Any] = {

@@ -1,7 +1,5 @@
 """The routes of an application: their requests and responses, their limits, and fairness."""
 
-from __future__ import annotations
-
 import gc
 import json
 from typing import Any
@@ -14,11 +12,11 @@ from nuntwist import client
 from nuntwist.app import App, Database, Refused, Request, Response
 from nuntwist.app.routes import runner
 from nuntwist.app.routes.http import RouteHandler
+from nuntwist.features.plugins.in_process.local_driver import LocalDriver
 from nuntwist.net.http.console import console_paths
 from nuntwist.net.http.monitoring import ROUTES
 from nuntwist.net.http.nuntwist_js import MODULES
 from nuntwist.net.http.openapi import OPENAPI
-from nuntwist.operations.in_process.local_driver import LocalDriver
 from nuntwist.testing import Connection, MemoryNode
 from tests.support.memory_nodes.jobs import ask, new_app, schedule
 from tests.support.memory_nodes.routes import Client, start

@@ -1,7 +1,5 @@
 """The files of the public directory, as a client of the HTTP port sees them."""
 
-from __future__ import annotations
-
 import gzip
 import os
 from collections.abc import Callable, Iterator

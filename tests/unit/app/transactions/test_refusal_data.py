@@ -1,7 +1,5 @@
 """The data of a refusal reaches each kind of caller, and a function sees its caller's claims."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -9,9 +7,9 @@ import pytest
 
 from nuntwist.app import App, Context, Refused
 from nuntwist.client.errors import Conflict
+from nuntwist.core.operations.refused import MAX_DATA
+from nuntwist.core.pipeline.saved_responses import decode_responses
 from nuntwist.errors import Error, UsageError
-from nuntwist.operations.refused import MAX_DATA
-from nuntwist.pipeline.saved_responses import decode_responses
 from nuntwist.plugins import Command
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection, client_frame
 from tests.support.memory_nodes.memory_client import MemoryDatabase

@@ -1,7 +1,5 @@
 """The transactions of applications: their declaration, their callers and their context."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import suppress
@@ -11,11 +9,11 @@ from typing import Any
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.access.rules.parser import parse
 from nuntwist.app import App, Context, Id, Refused
 from nuntwist.app.transactions import calls
 from nuntwist.errors import CommandError, StartError
-from nuntwist.operations.context import context as context_module
+from nuntwist.features.plugins.context import context as context_module
+from nuntwist.model.access.rules.parser import parse
 from nuntwist.testing import PASSWORD, USER, MemoryNode, PageConnection
 from tests.support.memory_nodes.plugins import Validator, node_with, set_with
 from tests.support.memory_nodes.rules import Site, token_of

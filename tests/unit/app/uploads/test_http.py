@@ -1,7 +1,5 @@
 """The bytes of files, as a client of the HTTP port sends and receives them."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator
@@ -16,10 +14,10 @@ from nuntwist.app.uploads.http import CATCH_UP_SECONDS
 from nuntwist.app.uploads.operations import CHUNK_BYTES, TICKET_SECONDS, URL_SECONDS
 from nuntwist.base.fair_limiter import FairLimiter
 from nuntwist.base.limits import Limits
-from nuntwist.database.file_records import FileRecord, record_key
-from nuntwist.files.signing import url_signature
-from nuntwist.files.stores import FolderStore
-from nuntwist.files.transfers import FILE_THREADS
+from nuntwist.features.files.signing import url_signature
+from nuntwist.features.files.stores import FolderStore
+from nuntwist.features.files.transfers import FILE_THREADS
+from nuntwist.model.file_records import FileRecord, record_key
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.testing import Connection, MemoryNode
 from tests.fuzz.target import nothing_fails

@@ -1,14 +1,12 @@
 """The daily quota of an address: its default, and what a refusal says."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.files.stores import FolderStore, MemoryStore
+from nuntwist.features.files.stores import FolderStore, MemoryStore
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.rules import Site
 from tests.support.memory_nodes.stored_files import RULES, attach

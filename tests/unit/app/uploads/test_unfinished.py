@@ -1,7 +1,5 @@
 """The room that unfinished uploads take, and when it is freed."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace
@@ -9,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from nuntwist.access.tokens.login_throttle import address_of
 from nuntwist.app.uploads.unfinished import IDLE_SECONDS, POLL_SECONDS
 from nuntwist.base.limits import Limits
-from nuntwist.database.file_records import StoredFiles
-from nuntwist.files.stores import FolderStore
-from nuntwist.sessions.identity import SessionIdentity
+from nuntwist.core.sessions.identity import SessionIdentity
+from nuntwist.features.files.stores import FolderStore
+from nuntwist.model.access.tokens.login_throttle import address_of
+from nuntwist.model.file_records import StoredFiles
 from nuntwist.testing import MemoryNode, PageConnection
 from tests.support.memory_nodes.rules import Site
 from tests.support.memory_nodes.stored_files import RULES, content

@@ -1,7 +1,5 @@
 """If a copied data directory gives two processes one node id, the second is kept out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

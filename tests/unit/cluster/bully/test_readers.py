@@ -3,8 +3,6 @@
 They never count towards a majority.
 """
 
-from __future__ import annotations
-
 import json
 import random
 

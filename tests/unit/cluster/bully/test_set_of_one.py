@@ -1,7 +1,5 @@
 """A single node runs as a replica set with one member, and its clients notice no difference."""
 
-from __future__ import annotations
-
 import errno
 import random
 from dataclasses import replace

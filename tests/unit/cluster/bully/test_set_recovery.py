@@ -1,7 +1,5 @@
 """A replica set recovers by itself from full disks, stalls and partitions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Scripted scenarios of a replica set: slow links, clock errors, startup and forced elections."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

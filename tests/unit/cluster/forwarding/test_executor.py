@@ -1,7 +1,5 @@
 """The primary runs each forwarded request once, however often the request is sent."""
 
-from __future__ import annotations
-
 import binascii
 import inspect
 from pathlib import Path
@@ -11,19 +9,19 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from nuntwist.access.policy import Principal
 from nuntwist.base.log_entry import KEY
 from nuntwist.cluster.forwarding.executor import NOT_KNOWN
 from nuntwist.cluster.forwarding.forwarder import NOT_SAVED
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
+from nuntwist.core.pipeline import idempotency, response_expiry
+from nuntwist.core.protocol.calls.requests import Numbering, Transaction, Write
+from nuntwist.core.protocol.calls.results import WriteResult, Written
+from nuntwist.core.sessions.audit import Audit
+from nuntwist.core.sessions.session import Session
 from nuntwist.errors import NO_DATABASE, Error, ErrorKind
-from nuntwist.pipeline import idempotency, response_expiry
-from nuntwist.protocol.calls.requests import Numbering, Transaction, Write
-from nuntwist.protocol.calls.results import WriteResult, Written
+from nuntwist.model.access.policy import Principal
 from nuntwist.server.logger import AuditFile
-from nuntwist.sessions.audit import Audit
-from nuntwist.sessions.session import Session
-from nuntwist.storage.backups.format import ArchiveReader
+from nuntwist.storage.archive_format import ArchiveReader
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.held_threads import Threads
 from tests.support.memory_nodes.restarts import killed, snapshot, start, state
@@ -212,7 +210,7 @@ def test_the_primary_audits_what_only_an_admin_may_forward(
 def test_the_least_recently_used_session_is_evicted_at_the_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("nuntwist.pipeline.response_eviction.MAX_SESSIONS", 3)
+    monkeypatch.setattr("nuntwist.core.pipeline.response_eviction.MAX_SESSIONS", 3)
     primary = Primary(SimulatedFiles())
     primary.run(1, b"create-db d t")
     others = [primary.open() for _ in range(2)]
@@ -320,8 +318,8 @@ def test_a_response_from_another_epoch_node_or_request_is_ignored(three: MemoryS
 
 
 def test_the_eviction_order_of_sessions_survives_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nuntwist.pipeline.response_eviction.MAX_SESSIONS", 20)
-    monkeypatch.setattr("nuntwist.pipeline.response_eviction.AT_ONCE", 1)
+    monkeypatch.setattr("nuntwist.core.pipeline.response_eviction.MAX_SESSIONS", 20)
+    monkeypatch.setattr("nuntwist.core.pipeline.response_eviction.AT_ONCE", 1)
     files = SimulatedFiles()
     first = Primary(files)
     opened = [first.open() for _ in range(20)]

@@ -3,14 +3,12 @@
 They therefore cannot delay other clients.
 """
 
-from __future__ import annotations
-
 from statistics import median
 from typing import Any
 
 import pytest
 
-from nuntwist.operations.writes.writer import Writer
+from nuntwist.core.operations.writes.writer import Writer
 from tests.support.memory_nodes.busy_node import MS, BusyClock, Caller, run, send, visitor_at
 from tests.support.memory_nodes.rules import QA, token_of
 from tests.support.memory_sets import memory_set

@@ -1,14 +1,12 @@
 """Forwarded writes when the primary dies, is isolated, or has not been elected yet."""
 
-from __future__ import annotations
-
 import json
 import random
 
 import pytest
 
 from nuntwist.base.limits import Limits
-from nuntwist.protocol.calls.requests import Concern
+from nuntwist.core.protocol.calls.requests import Concern
 from nuntwist.testing import LineConnection, client_frame
 from tests.support.cases import one_measured, sample, seeds
 from tests.support.memory_nodes.held_threads import Threads

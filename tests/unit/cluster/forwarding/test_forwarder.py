@@ -1,14 +1,12 @@
 """A secondary forwards writes to the primary, and acknowledges them once it has applied them."""
 
-from __future__ import annotations
-
 import random
 from base64 import b64encode
 
 import pytest
 
-from nuntwist.access.tokens.login_throttle import LoginThrottle
 from nuntwist.base.limits import Limits
+from nuntwist.model.access.tokens.login_throttle import LoginThrottle
 from nuntwist.testing import Connection, LineConnection, MemoryNode, client_frame
 from tests.support.cases import seeds
 from tests.support.memory_nodes.backups import archive_of

@@ -1,7 +1,5 @@
 """The limits for writes on the primary also apply to forwarded writes."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

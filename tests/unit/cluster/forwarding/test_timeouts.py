@@ -1,7 +1,5 @@
 """The timeout that a connection names in its write concern counts from a request's arrival."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Installing a full sync on a secondary: what clients notice, and what a crash leaves behind."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 
@@ -12,11 +10,11 @@ from nuntwist.base.log_entry import Epoch
 from nuntwist.cli.oplog.repair import _repair
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS as AGAIN
 from nuntwist.cluster.full_sync.state_file import NAME
+from nuntwist.core.snapshots.schedule import RETRY_SECONDS
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.interfaces import IOplog
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
-from nuntwist.storage.snapshots.schedule import RETRY_SECONDS
 from nuntwist.storage.snapshots.stores.manifest import manifest_name
 from nuntwist.testing import LineConnection
 from tests.support.memory_nodes.held_threads import Threads

@@ -1,7 +1,5 @@
 """A member is killed during a full sync, or loses its log and snapshots."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

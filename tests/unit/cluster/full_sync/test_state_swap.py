@@ -1,16 +1,14 @@
 """A full sync replaces the state in memory: which databases are reused, and who is notified."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.base.log_entry import ADMIN_ID, REMOVE, SET, LogEntry
 from nuntwist.cluster.full_sync.messages import SyncBegin
 from nuntwist.cluster.full_sync.state_file import StateLoader
 from nuntwist.cluster.full_sync.state_swap import differ, is_same
-from nuntwist.database.catalogue import Catalogue
-from nuntwist.database.database import StoredDatabase
-from nuntwist.storage.backups.backup import Backup
+from nuntwist.core.snapshots.backup import Backup
+from nuntwist.model.catalogue import Catalogue
+from nuntwist.model.database import StoredDatabase
 from nuntwist.testing import MemoryNode
 from tests.support.memory_sets.full_sync_pair import swap_of
 

@@ -1,7 +1,5 @@
 """The transfer of a full sync to a secondary that cannot catch up from the primary's log."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from collections.abc import Callable
@@ -13,9 +11,9 @@ from nuntwist.cluster.full_sync.messages import SyncBegin, SyncData, SyncNeeded,
 from nuntwist.cluster.full_sync.receiver import RETRY_SECONDS
 from nuntwist.cluster.full_sync.sender import TIMEOUT
 from nuntwist.cluster.full_sync.state_file import NAME, StateLoader
-from nuntwist.database.catalogue import Catalogue
 from nuntwist.errors import CorruptData
-from nuntwist.storage.backups.format import ArchiveHead, ArchiveWriter, DatabaseHead
+from nuntwist.model.catalogue import Catalogue
+from nuntwist.storage.archive_format import ArchiveHead, ArchiveWriter, DatabaseHead
 from tests.support.cases import one_measured, sample, seeds
 from tests.support.memory_sets.full_sync_pair import (
     NUMBER,

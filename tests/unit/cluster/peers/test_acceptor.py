@@ -1,19 +1,11 @@
 """Other nodes connect to the client port: the switch to the peer protocol, limits, and shutdown."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 
 import pytest
 from twisted.logger import LogEvent, globalLogPublisher
 
-from nuntwist.access.tokens.login_throttle import (
-    FIRST_PAUSE,
-    FORGIVEN_SECONDS,
-    MAX_PAUSE,
-    LoginThrottle,
-)
 from nuntwist.base.log_throttle import LOG_SECONDS
 from nuntwist.cluster.peers.connection import (
     CLOSING_SECONDS,
@@ -25,6 +17,12 @@ from nuntwist.cluster.peers.connection_manager import MAX_HANDSHAKES, Connection
 from nuntwist.cluster.peers.frames import Idle, encode
 from nuntwist.cluster.peers.handshake import ITSELF, Handshake, Peer
 from nuntwist.cluster.peers.table import ConnectionTable
+from nuntwist.model.access.tokens.login_throttle import (
+    FIRST_PAUSE,
+    FORGIVEN_SECONDS,
+    MAX_PAUSE,
+    LoginThrottle,
+)
 from nuntwist.net.connection_slots import SlotPriority
 from nuntwist.net.tcp import TcpFactory
 from nuntwist.testing import Connection, MemoryNode

@@ -1,7 +1,5 @@
 """A connection between two nodes: the handshake, the messages, and the reasons for closing it."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

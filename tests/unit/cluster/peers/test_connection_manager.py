@@ -1,7 +1,5 @@
 """Outgoing connections to other nodes: when they are retried, and what is logged."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

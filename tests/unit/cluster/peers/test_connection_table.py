@@ -1,7 +1,5 @@
 """The table keeps one connection for each peer, and finds the peer of a connection."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The framing of messages between nodes: round trips, split input, and damaged frames."""
 
-from __future__ import annotations
-
 import struct
 import tracemalloc
 from enum import EnumType

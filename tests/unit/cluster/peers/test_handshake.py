@@ -1,7 +1,5 @@
 """Two nodes prove to each other that they have the same secret, and refuse everyone else."""
 
-from __future__ import annotations
-
 import hmac
 import random
 

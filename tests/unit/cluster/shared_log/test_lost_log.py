@@ -1,7 +1,5 @@
 """A node with an uncommitted write still responds to admins after the shared log is lost."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 

@@ -1,7 +1,5 @@
 """Operating a replica set with a shared log: the commands, the status, and misconfigured nodes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

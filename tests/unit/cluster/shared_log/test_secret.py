@@ -1,7 +1,5 @@
 """With a shared log, a node with the wrong secret is refused, and the secret can be rotated."""
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import replace
 

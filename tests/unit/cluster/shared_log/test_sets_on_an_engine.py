@@ -3,8 +3,6 @@
 There is one scenario for each invariant of the shared log.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,13 +1,11 @@
 """A POST with many commands is cut short without a login. With a login, it runs in time slices."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.base.limits import Limits
+from nuntwist.core.protocol.classic.encoding import ResponseBody
+from nuntwist.core.protocol.framing import AT_ONCE
 from nuntwist.net.http.classic_commands import MAX_WITHOUT_LOGIN, NO_LOGIN
-from nuntwist.protocol.classic.encoding import ResponseBody
-from nuntwist.protocol.framing import AT_ONCE
 from nuntwist.testing import PASSWORD, USER, Connection, MemoryNode
 from tests.support.memory_nodes.faulty import LateOplog
 

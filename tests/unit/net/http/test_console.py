@@ -1,7 +1,5 @@
 """The console's files need only what its Content Security Policy allows."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

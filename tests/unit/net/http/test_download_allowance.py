@@ -1,7 +1,5 @@
 """Downloads behind a proxy leave room for pages, and for the downloads of other addresses."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from unittest.mock import Mock

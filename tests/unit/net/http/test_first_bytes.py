@@ -1,7 +1,5 @@
 """A request is classified and served correctly, however its bytes are split into packets."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

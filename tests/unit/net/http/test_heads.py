@@ -1,7 +1,5 @@
 """HTTP request heads are limited in size, count towards the memory limit, and are then freed."""
 
-from __future__ import annotations
-
 import gc
 import sys
 import tracemalloc

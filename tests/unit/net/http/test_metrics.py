@@ -1,7 +1,5 @@
 """The Prometheus metrics: their format, and that they track what the node does."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import re

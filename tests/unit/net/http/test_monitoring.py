@@ -1,17 +1,15 @@
 """Access to /metrics, /healthz and /readyz, and their responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
 from twisted.internet.address import IPv4Address, IPv6Address, UNIXAddress
 
-from nuntwist.commit.replica_set import UnavailableReason
+from nuntwist.core.commit.replica_set import UnavailableReason
+from nuntwist.core.scheduling.scheduler import Scheduler
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.http.monitoring import ELSEWHERE
 from nuntwist.net.http.server import HttpSite
-from nuntwist.scheduling.scheduler import Scheduler
 from nuntwist.testing import Connection, MemoryNode
 from tests.support.memory_sets.full_sync_pair import small_pieces
 from tests.support.memory_sets.quiet_set import QuietSet

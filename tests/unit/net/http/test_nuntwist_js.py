@@ -1,7 +1,5 @@
 """The JavaScript client as the node serves it."""
 
-from __future__ import annotations
-
 import gzip
 import re
 import subprocess

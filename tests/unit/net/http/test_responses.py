@@ -1,7 +1,5 @@
 """Gzip compression of the node's own files and of long REST responses."""
 
-from __future__ import annotations
-
 import gzip
 import json
 

@@ -1,7 +1,5 @@
 """The JSON dialect over HTTP, on an in-memory node."""
 
-from __future__ import annotations
-
 import base64
 import gc
 import json
@@ -11,11 +9,11 @@ import pytest
 from twisted.web.http import Request, fromChunk
 from zope.interface import implementer
 
+from nuntwist.core.sessions.session import Session
 from nuntwist.interfaces import ICommandProvider
 from nuntwist.net.connection_limits import PolicySettings
 from nuntwist.net.http.rest_session import HttpExchange
 from nuntwist.plugins import Command
-from nuntwist.sessions.session import Session
 from nuntwist.testing import UPGRADE, Connection, MemoryNode
 
 BEARER = b"Authorization: Bearer tok"
@@ -361,7 +359,7 @@ def test_a_slow_stream_gets_only_the_latest_value(api: Api) -> None:
 
 
 def test_a_stream_that_falls_behind_is_closed(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nuntwist.watches.catch_up.MAX_KEYS", 2)
+    monkeypatch.setattr("nuntwist.core.watches.catch_up.MAX_KEYS", 2)
     stream = stream_of(api.node, watch=b"k*")
     stream.protocol.pauseProducing()
     for number in range(3):

@@ -1,7 +1,5 @@
 """Query functions over server-sent events, and calls that the admin makes as a visitor."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

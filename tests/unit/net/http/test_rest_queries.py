@@ -1,7 +1,5 @@
 """Queries, live queries and removal by pattern over HTTP, on an in-memory node."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any
@@ -9,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from nuntwist.protocol.jsonrpc.queries import QueryParams
+from nuntwist.core.protocol.jsonrpc.queries import QueryParams
 from nuntwist.testing import Connection, MemoryNode
 
 BEARER = b"Authorization: Bearer tok"

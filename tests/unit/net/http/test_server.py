@@ -1,7 +1,5 @@
 """The classic dialect over HTTP: one response part per command, limits, and cleanup."""
 
-from __future__ import annotations
-
 import gzip
 import re
 

@@ -1,7 +1,5 @@
 """The parts of an instance."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import MagicMock, Mock
 
@@ -9,8 +7,8 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.access.rules import parser
 from nuntwist.errors import PostgresUnavailable, StartError
+from nuntwist.model.access.rules import parser
 from nuntwist.programs.serve import instance
 from nuntwist.programs.serve.instance import (
     AcceptedLosses,

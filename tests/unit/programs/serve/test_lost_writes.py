@@ -1,7 +1,5 @@
 """Which data directories an instance sets aside after an accepted loss."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The parts of the node of ``nun-db serve``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 

@@ -1,7 +1,5 @@
 """What the release command, a restore and a starting instance do in each state of PostgreSQL."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import nullcontext
 from dataclasses import dataclass, field

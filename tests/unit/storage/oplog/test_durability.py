@@ -1,7 +1,5 @@
 """The guarantees of each durability level, on a disk that is slow, full or broken."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import sys

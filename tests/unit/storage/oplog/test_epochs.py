@@ -1,7 +1,5 @@
 """The log knows the epoch of each of its entries."""
 
-from __future__ import annotations
-
 from nuntwist.base.log_entry import Epoch
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.testing.conformance.oplog_entries import run

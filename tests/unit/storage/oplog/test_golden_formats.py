@@ -1,7 +1,5 @@
 """The recorded log files of each format can still be read, and are still written identically."""
 
-from __future__ import annotations
-
 import zlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Inspecting the log of a running node, and repairing a damaged log."""
 
-from __future__ import annotations
-
 import errno
 import io
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The zeros into which a log with the durability ``disk`` writes, and what a power cut leaves."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

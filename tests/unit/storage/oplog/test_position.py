@@ -1,7 +1,5 @@
 """The log has a sparse table of offsets, so reading from its middle scans only a few records."""
 
-from __future__ import annotations
-
 import io
 from typing import BinaryIO
 

@@ -1,7 +1,5 @@
 """The format of a log record: its exact bytes, round trips, and damage."""
 
-from __future__ import annotations
-
 import io
 import struct
 import zlib

@@ -1,7 +1,5 @@
 """A node rotates and trims its log: which segments are deleted, and what a restart recovers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The segment files of the log: writing, recovery from damage, rotation and trimming."""
 
-from __future__ import annotations
-
 import errno
 import gc
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A log whose last sectors a power cut has zeroed, and the damage that only looks like that."""
 
-from __future__ import annotations
-
 import errno
 import random
 import zlib

@@ -1,7 +1,5 @@
 """Truncating the end of the log, with a disk error or a crash at every step."""
 
-from __future__ import annotations
-
 import errno
 from collections import Counter
 from typing import Any

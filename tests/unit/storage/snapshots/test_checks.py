@@ -1,7 +1,5 @@
 """A running node notices a lost or damaged snapshot file, and writes a new full snapshot."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The contents of the base and the deltas of a snapshot, and the result of loading them."""
 
-from __future__ import annotations
-
 import gc
 from collections import defaultdict
 from collections.abc import Sequence
@@ -11,10 +9,10 @@ from typing import Any
 import pytest
 
 from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
-from nuntwist.database.database import RESPONSES_PREFIX, SnapshotSize, StoredDatabase, local_entry
-from nuntwist.database.ranges import EVERYTHING
-from nuntwist.database.view import View
 from nuntwist.interfaces import SnapshotHeader
+from nuntwist.model.database import RESPONSES_PREFIX, SnapshotSize, StoredDatabase, local_entry
+from nuntwist.model.ranges import EVERYTHING
+from nuntwist.model.view import View
 from nuntwist.storage.snapshots.contents import (
     COPIED_KEYS,
     SLICE,

@@ -1,7 +1,5 @@
 """A node whose snapshots are stored apart from its log can start from the snapshots alone."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Whenever a node starts from a bucket, it gets a consistent state as of a single log index."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Any
@@ -10,7 +8,7 @@ import pytest
 from twisted.internet.defer import execute
 
 from nuntwist.base.limits import Limits
-from nuntwist.database.catalogue import STAGED
+from nuntwist.model.catalogue import STAGED
 from nuntwist.server.node import Node
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage

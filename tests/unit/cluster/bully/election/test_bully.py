@@ -1,7 +1,5 @@
 """The Bully state machine: its transition table, and its safety and liveness rules."""
 
-from __future__ import annotations
-
 import random
 import re
 from pathlib import Path

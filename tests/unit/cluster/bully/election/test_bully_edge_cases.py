@@ -1,7 +1,5 @@
 """The Bully state machine with late messages, changing members, and nodes that cannot win."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The exceptions of a plugin's election are reported, and do not reach the node."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """When a round of an election is won or lost, and when the winner steps down for another node."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.base.log_entry import Epoch, Position

@@ -1,7 +1,5 @@
 """How the elections use their node: what they read, store, send and report."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.logger import LogLevel, capturedLogs
 from zope.interface.verify import verifyObject

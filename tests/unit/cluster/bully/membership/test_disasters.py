@@ -1,7 +1,5 @@
 """A replica set recovers from lost disks and changed addresses, and keeps its best data."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import replace

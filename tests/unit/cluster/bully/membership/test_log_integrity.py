@@ -3,8 +3,6 @@
 ``test_shortened_logs.py`` tests the same in a replica set.
 """
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

@@ -3,8 +3,6 @@
 ``test_member.py`` tests the same with whole nodes.
 """
 
-from __future__ import annotations
-
 import pytest
 from twisted.python.failure import Failure
 

@@ -1,7 +1,5 @@
 """The encoding of the member list, and which of two replica sets joins the other."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

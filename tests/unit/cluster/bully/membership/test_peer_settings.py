@@ -1,7 +1,5 @@
 """Members whose NUN_ELECTION differs."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -3,8 +3,6 @@
 Its votes and acknowledgements do not count until it has caught up with the primary.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.memory_nodes.restarts import state

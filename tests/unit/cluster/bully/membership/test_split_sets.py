@@ -1,7 +1,5 @@
 """New nodes wait for a majority. Nodes that have formed separate replica sets are reported."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """An entry is committed only when a majority of the members has stored it."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

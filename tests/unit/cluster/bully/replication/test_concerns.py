@@ -1,14 +1,12 @@
 """Write concerns (how many nodes must store a write) and read concerns (how fresh a read is)."""
 
-from __future__ import annotations
-
 import pytest
 
 from nuntwist.cluster.read_index import ReadIndexReply, ReadIndexRequest
+from nuntwist.core.operations.connection import parse_concern
+from nuntwist.core.protocol.calls.requests import Concern
+from nuntwist.core.protocol.classic.messages import write_concern
 from nuntwist.errors import CommandError
-from nuntwist.operations.connection import parse_concern
-from nuntwist.protocol.calls.requests import Concern
-from nuntwist.protocol.classic.messages import write_concern
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_sets.memory_set import MemorySet
 

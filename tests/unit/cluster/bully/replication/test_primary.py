@@ -1,7 +1,5 @@
 """The primary by itself: the start of its epoch, its streams, its lease and its successor."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import ANY, Mock
 

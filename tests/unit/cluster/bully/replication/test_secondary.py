@@ -1,7 +1,5 @@
 """The secondary by itself: whom it follows, and how it reacts when its log cannot be continued."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

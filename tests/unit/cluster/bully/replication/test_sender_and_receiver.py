@@ -1,7 +1,5 @@
 """Log replication to one secondary: divergence, flow control, truncation and rejected records."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A stopping node gives up on a silent bucket, but not on a slow one or after a brief failure."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import Clock
 

@@ -1,7 +1,5 @@
 """Snapshots on disk survive a crash or a disk error at every step."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A partition file is an archive, so ``backups/test_format.py`` covers its damage in more detail.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

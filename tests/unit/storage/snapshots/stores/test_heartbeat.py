@@ -1,7 +1,5 @@
 """A new node does not take the S3 prefix of a running one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """The configuration selects a snapshot storage by name, either built in or from a plugin."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path
@@ -13,7 +11,7 @@ from twisted.internet.defer import maybeDeferred
 import twisted.plugins
 from nuntwist.config import make_config
 from nuntwist.errors import ConfigError, StartError
-from nuntwist.plugin_arguments.storage_setup import StorageSetup
+from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
 from nuntwist.storage.data_directory import MemoryFiles
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.kinds import make_storage
