@@ -7,6 +7,12 @@ longer lists of the nodes that own their process.
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from nuntwist.errors import require_unix
+
+# This precedes the imports that would fail with a less helpful error.
+require_unix("A node")
+
+# ruff: noqa: E402
 from nuntwist.app.layer import ApplicationPart, RulesDeployment
 from nuntwist.config import NodeConfig
 from nuntwist.errors import ConfigError

@@ -9,6 +9,8 @@ from enum import Enum
 from typing import Final
 
 from msgspec import Struct, structs
+lazy from OpenSSL.crypto import Error as CertificateError
+lazy from OpenSSL.SSL import Error as SSLError
 
 from nuntwist.base.log_entry import LogEntry
 
@@ -303,10 +305,6 @@ def counted(number: int, singular: str, many: str = "") -> str:
 def reason_of(reason: object) -> str:
     """Describe an exception for the operator, such as a failure to listen on an endpoint, without
     error numbers and function names."""
-    # Imported here because OpenSSL is slow to load.
-    from OpenSSL.crypto import Error as CertificateError
-    from OpenSSL.SSL import Error as SSLError
-
     if isinstance(reason, SSLError | CertificateError):
         return "its key and certificate must match, and be PEM files without a byte order mark"
     if isinstance(reason, LookupError):

@@ -43,6 +43,7 @@ class _Nodes:
         return node
 
     def _start(self, app: Path | None, env: dict[str, str]) -> TemporaryNode:
+        # Pytest reads every attribute of a plugin, so it would load a lazy import in every project.
         from nuntwist.client import Invalid, Unavailable
         from nuntwist.client.testing import TemporaryNode
 

@@ -27,6 +27,10 @@ from nuntwist.accounts.headers import ReducingParser
 from nuntwist.accounts.static_files import serve_static_files
 from nuntwist.base.addresses import join_address
 
+# These modules can be imported only after Django is set up.
+lazy from nuntwist.accounts import database, sessions
+lazy from nuntwist.accounts.guards import limit_requests
+
 CLEAN_SECONDS = 60
 CHECK_SECONDS = 1
 _logger = logging.getLogger(__name__)
@@ -51,10 +55,6 @@ def serve(
     os.umask(0o077)
     os.environ["DJANGO_SETTINGS_MODULE"] = "nuntwist.accounts.settings"
     django = get_wsgi_application()
-    # These modules can be imported only after Django is set up.
-    from nuntwist.accounts import database
-    from nuntwist.accounts.guards import limit_requests
-
     _set_up_database(on_waiting)
     if not (settings.CONFIG.is_development or "ACCOUNTS_SIGN_UP" in os.environ):
         _logger.warning("Anybody can sign up, because ACCOUNTS_SIGN_UP is not set.")
@@ -77,9 +77,6 @@ def serve(
 
 
 def _clean_forever() -> None:
-    # The models can be imported only after Django is set up.
-    from nuntwist.accounts import database, sessions
-
     while True:
         try:
             sessions.delete_expired()
@@ -90,8 +87,6 @@ def _clean_forever() -> None:
 
 
 def _set_up_database(on_waiting: Callable[[], None] | None) -> None:
-    from nuntwist.accounts import database
-
     schema = settings.SCHEMA
     while True:
         try:

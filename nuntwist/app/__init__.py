@@ -27,8 +27,6 @@ The application process imports this package too. To keep that process small, th
 import the node's sessions and operations only for type checking.
 """
 
-from typing import TYPE_CHECKING
-
 from nuntwist.app.application import App
 from nuntwist.app.execution.database import Database
 from nuntwist.app.queries.context import QueryContext
@@ -39,18 +37,8 @@ from nuntwist.features.jobs.signatures.arguments import Id
 from nuntwist.features.plugins.context.context import Context
 from nuntwist.features.plugins.context.read_context import ReadContext
 
-if TYPE_CHECKING:
-    from nuntwist.app.execution.async_database import JobDatabase
-else:
-
-    def __getattr__(name: str) -> object:
-        # This class loads Autobahn and OpenSSL, which most application processes do not need.
-        if name != "JobDatabase":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from nuntwist.app.execution.async_database import JobDatabase
-
-        return JobDatabase
-
+# This class loads Autobahn and OpenSSL, which most application processes do not need.
+lazy from nuntwist.app.execution.async_database import JobDatabase
 
 __all__ = [
     "App",

@@ -17,6 +17,9 @@ from nuntwist.errors import StartError
 from nuntwist.server.children.supervision import BIN_DIRECTORY
 from nuntwist.settings import DATA_FOLDER
 
+# This module needs Unix, whereas `nun-db init` loads the present one on Windows too.
+lazy from nuntwist.storage.data_directory import make_directory
+
 
 def with_real_paths(config: NodeConfig) -> NodeConfig:
     """Resolve the application's folders, so that children that start later run the same release."""
@@ -30,9 +33,6 @@ def prepare_environment(app_data: str) -> None:
     :raise StartError: if the folder cannot be created.
     """
     try:
-        # Import late: that module needs Unix, whereas `nun-db init` loads this one on Windows too.
-        from nuntwist.storage.data_directory import make_directory
-
         make_directory(app_data)
     except OSError as error:
         raise StartError(

@@ -9,6 +9,9 @@ import os
 import socket
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
+lazy import asyncio
+
+lazy from aiohappyeyeballs import start_connection
 
 if TYPE_CHECKING:
     from aiohappyeyeballs import AddrInfoType
@@ -37,11 +40,6 @@ def open_socket(host: str, port: int, timeout: float) -> socket.socket:
 
 
 def _race(addresses: Sequence[AddrInfoType], timeout: float) -> socket.socket:
-    # Import late, because asyncio would slow the start of every command.
-    import asyncio
-
-    from aiohappyeyeballs import start_connection
-
     connecting = start_connection(addresses, happy_eyeballs_delay=ATTEMPT_DELAY)
     try:
         return asyncio.run(asyncio.wait_for(connecting, timeout))

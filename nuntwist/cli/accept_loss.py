@@ -7,6 +7,8 @@ import click
 from nuntwist.base.addresses import is_postgresql
 from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.output import CliError, say
+lazy from nuntwist.cluster.shared_log.postgresql import ABOVE_HEAD
+lazy from nuntwist.programs.serve.stored_set import StoredSet
 
 
 @click.command("accept-loss")
@@ -19,9 +21,6 @@ def accept_loss() -> None:
     if not is_postgresql(os.environ.get("NUN_OPLOG", "")):
         raise CliError("Set NUN_OPLOG=postgresql://... and NUN_SET_NAME as for the instances.")
     require_postgres_extra()
-    from nuntwist.cluster.shared_log.postgresql import ABOVE_HEAD
-    from nuntwist.programs.serve.stored_set import StoredSet
-
     with StoredSet.from_environment() as stored:
         if stored.has_entries_above_head():
             raise CliError(f"Cannot accept a loss of {stored}: {ABOVE_HEAD}")

@@ -21,11 +21,16 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import IO, Any, Final
 
+# Importing boto3 takes half a second.
+lazy from boto3.exceptions import Boto3Error
+lazy from botocore.exceptions import BotoCoreError, ClientError
+
 from nuntwist.base.addresses import has_credentials
 from nuntwist.base.flushing import sync_directory, write_then_rename
 from nuntwist.cli.output import CliError, shown, write
 from nuntwist.cli.text_input import STANDARD, standard_input
 from nuntwist.storage.archive_format import MAGIC
+lazy from nuntwist.storage.snapshots.stores import s3
 
 S3: Final = "s3://"
 _NO_CREDENTIALS: Final = "must not contain credentials: set NUN_S3_KEY_ID and NUN_S3_SECRET_KEY."
@@ -246,13 +251,7 @@ def _object(name: str) -> Iterator[tuple[Any, tuple[str, str]]]:
     bucket, _, key = name.removeprefix(S3).partition("/")
     if not bucket or not key or key.endswith("/"):
         raise CliError(f"{name!r} is not the name of an object, as in s3://bucket/key.")
-    # Import late, because importing boto3 takes half a second.
-    from nuntwist.storage.snapshots.stores import s3
-
     client = s3.connect(*s3_settings())
-    from boto3.exceptions import Boto3Error
-    from botocore.exceptions import BotoCoreError, ClientError
-
     try:
         with file_errors("a temporary file"):
             yield client, (bucket, key)
@@ -261,8 +260,6 @@ def _object(name: str) -> Iterator[tuple[Any, tuple[str, str]]]:
 
 
 def _exists(client: Any, place: tuple[str, str]) -> bool:
-    from botocore.exceptions import ClientError
-
     try:
         client.head_object(Bucket=place[0], Key=place[1])
     except ClientError as error:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import click
+lazy from msgspec import json
 
 from nuntwist.base.addresses import hide_credentials
 from nuntwist.base.text import is_ordinary
@@ -28,9 +29,6 @@ def say(line: str) -> None:
 
 def say_json(value: object) -> None:
     """Print a value as one line of JSON."""
-    # Import late, so that --help starts faster.
-    from msgspec import json
-
     say(printable(json.encode(value).decode()))
 
 

@@ -18,6 +18,8 @@ from datetime import UTC, datetime
 from importlib import import_module
 from typing import Any, Final
 
+lazy from twisted.internet.defer import execute
+
 from nuntwist.base.log_entry import ADMIN_ID, NO_EPOCH, stamp_milliseconds
 from nuntwist.cli.archive_files import file_errors, scratch_directory
 from nuntwist.cli.output import CliError, printable
@@ -25,6 +27,13 @@ from nuntwist.cluster.hard_state import FILE_NAME, HardState, NodeIdentity
 from nuntwist.config import NodeConfig, make_config
 from nuntwist.errors import NodeError
 from nuntwist.storage.data_directory import DiskFiles, MemoryFiles
+
+# These load Twisted, for which a restore beside a running node has no memory.
+lazy from nuntwist.cli.plugin_storage import open_plugin_storage
+lazy from nuntwist.interfaces import IStorageKind
+lazy from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
+lazy from nuntwist.plugin_loading import find_plugin
+lazy from nuntwist.storage.snapshots.stores.kinds import S3, make_copy
 
 _PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.restore_check")
 _RECIPE: Final = '"Restore a lost volume" in docs/operations/lost-volume.md'
@@ -96,13 +105,6 @@ def time_of_snapshots(config: NodeConfig) -> datetime | None:
     """
     if config.write_strategy == "disk":
         return None
-    # These load Twisted, for which a restore beside a running node has no memory.
-    from twisted.internet.defer import execute
-
-    from nuntwist.cli.plugin_storage import open_plugin_storage
-    from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
-    from nuntwist.storage.snapshots.stores.kinds import S3, make_copy
-
     if config.write_strategy == S3:
         setup = StorageSetup(config, MemoryFiles(), in_thread=execute, is_new=False)
         with closing(make_copy(setup)) as copy:
@@ -129,9 +131,6 @@ def _require_package(config: NodeConfig) -> None:
     """Report a missing boto3 or plugin as such, because a new location would not help then."""
     if config.write_strategy == "disk":
         return
-    from nuntwist.interfaces import IStorageKind
-    from nuntwist.plugin_loading import find_plugin
-
     try:
         if config.write_strategy == "s3":
             import_module("nuntwist.storage.snapshots.stores.s3")

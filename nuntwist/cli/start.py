@@ -4,6 +4,7 @@ import os
 import sys
 
 import click
+lazy from twisted.scripts import twistd
 
 from nuntwist.tap import Options
 
@@ -23,8 +24,6 @@ def start(context: click.Context, /, **options: str | None) -> None:
             os.environ[variable] = before[name]
     given = [f"--{name.replace('_', '-')}={t}" for name, t in options.items() if t is not None]
     sys.argv = [sys.argv[0], "--nodaemon", "--pidfile=", "nundb", *given]
-    from twisted.scripts import twistd
-
     twistd.run()
 
 

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from ipaddress import ip_address, ip_network
 from typing import Final
 from urllib.parse import unquote_to_bytes, urlsplit
+lazy from urllib.request import getproxies_environment
 
 from nuntwist.client.errors import Invalid
 
@@ -61,9 +62,6 @@ def proxy_for(url: str) -> Proxy | None:
     port = parts.port or default
     if _is_local(host):
         return None
-    # Import late, because this import is slow and most development is on loopback addresses.
-    from urllib.request import getproxies_environment
-
     variables = getproxies_environment()
     if scheme not in variables or _is_excepted(host, port, variables.get("no", "")):
         return None

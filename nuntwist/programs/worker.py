@@ -6,6 +6,8 @@ import signal
 import sys
 import threading
 
+lazy from nuntwist.programs.worker_node import run_worker
+
 
 def _end_with_main_process() -> None:
     """Exit at EOF on standard input, which comes when the main process exits for any reason."""
@@ -24,8 +26,6 @@ def main() -> None:
     # Start the thread that detects the main process's exit before these imports. They take a
     # second, during which an orphaned worker would keep the node's ports open.
     from twisted.internet import reactor
-
-    from nuntwist.programs.worker_node import run_worker
 
     run_worker(pickle.loads(plan), reactor)
 

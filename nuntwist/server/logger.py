@@ -33,6 +33,9 @@ from functools import partial
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+# Windows lacks this module.
+lazy import syslog
+
 from twisted.logger import (
     FilteringLogObserver,
     ILogObserver,
@@ -110,9 +113,6 @@ class SyslogOutput:
     """Sends the server log to syslog, under the name ``prefix``."""
 
     def __init__(self, prefix: str) -> None:
-        # Import late, because Windows lacks this module.
-        import syslog
-
         syslog.openlog(prefix)
         self._send = syslog.syslog
         self._priorities = {

@@ -18,7 +18,6 @@ on first use.
 import json
 import random
 from collections.abc import Callable, Sequence
-from importlib import import_module
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -59,6 +58,12 @@ from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing.clock import EPOCH_2026 as EPOCH_2026
 from nuntwist.testing.clock import HeapClock as HeapClock
 from nuntwist.testing.clock import SimulatedCall, SkewedClock
+lazy from nuntwist.testing.conformance.election import ElectionConformance as ElectionConformance
+lazy from nuntwist.testing.conformance.oplog import OplogConformance as OplogConformance
+lazy from nuntwist.testing.conformance.shared_log import (
+    SharedLogConformance as SharedLogConformance,
+)
+lazy from nuntwist.testing.conformance.storage import StorageConformance as StorageConformance
 
 USER = "nun"
 PASSWORD = "nun-pwd"
@@ -67,18 +72,6 @@ UPGRADE = (
     b"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n"
 )
 """The request that opens a WebSocket at a path."""
-_SUITES = {
-    "ElectionConformance": "election",
-    "OplogConformance": "oplog",
-    "SharedLogConformance": "shared_log",
-    "StorageConformance": "storage",
-}
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _SUITES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.conformance.{_SUITES[name]}"), name)
 
 
 class MemoryTransport(StringTransport):

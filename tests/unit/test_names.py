@@ -34,10 +34,7 @@ LITERAL_ATTRIBUTE = re.compile(r"``([A-Z][a-z]\w+\.\w+)(?:\(\))?``")
 
 @cache
 def tree_of(module: str) -> ast.Module:
-    """Parse a module, or its stub, which declares the names that are imported on first use."""
-    stub = PATHS[module].with_suffix(".pyi")
-    path = stub if stub.exists() else PATHS[module]
-    return ast.parse(path.read_text())
+    return ast.parse(PATHS[module].read_text())
 
 
 @cache

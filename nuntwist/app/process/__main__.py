@@ -8,6 +8,8 @@ import signal
 import sys
 from pathlib import Path
 
+lazy from nuntwist.app.process.child import run_application
+
 _KILL_GROUP_AT_EOF = "trap '' HUP INT TERM USR1; read line; kill -s KILL 0"
 
 
@@ -37,8 +39,6 @@ def main() -> None:
     # When memory runs out, Linux should kill this process and not the node.
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000")
-    from nuntwist.app.process.child import run_application
-
     run_application(pickle.loads(plan))
 
 

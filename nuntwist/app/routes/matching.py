@@ -6,6 +6,10 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 from typing import TYPE_CHECKING, Final
 
+# A node without routes does not load Werkzeug.
+lazy from werkzeug.exceptions import NotFound
+lazy from werkzeug.routing import Map, PathConverter, Rule
+
 from nuntwist.app.application import App
 from nuntwist.app.routes.definitions import Route
 from nuntwist.errors import StartError
@@ -50,8 +54,6 @@ class RouteTable:
         """Return the routes of the most specific matching path, by method; empty if none match."""
         if self._matcher is None or not path.startswith("/"):
             return {}
-        from werkzeug.exceptions import NotFound
-
         try:
             rule, _ = self._matcher.match(path + _END)
         except NotFound:
@@ -65,9 +67,6 @@ class RouteTable:
 
 
 def _matcher_of(rules: list[str]) -> MapAdapter:
-    # Imported here, so that a node without routes does not load Werkzeug.
-    from werkzeug.routing import Map, PathConverter, Rule
-
     class RestConverter(PathConverter):
         regex = "(?s:.*)" + re.escape(_END)
         part_isolating = False

@@ -9,11 +9,13 @@ from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Any, Final, get_type_hints
 
 from msgspec import MsgspecError, json
+lazy from werkzeug.sansio.http import parse_cookie
 
 from nuntwist.client.values import MISSING, encode
 from nuntwist.core.operations.refused import Refused
 from nuntwist.features.jobs.signatures.results import ResultType
 from nuntwist.model.json_errors import cause_of
+lazy from nuntwist.app.routes.forms import parse_form, parse_urlencoded
 
 if TYPE_CHECKING:
     from werkzeug.datastructures import FileStorage
@@ -113,16 +115,12 @@ class Request:
     @cached_property
     def query(self) -> Fields[str]:
         """The query parameters."""
-        from nuntwist.app.routes.forms import parse_urlencoded
-
         kind = "query parameter"
         return Fields(kind, parse_urlencoded(self.query_string.encode(), kind))
 
     @cached_property
     def cookies(self) -> Fields[str]:
         """The cookies."""
-        from werkzeug.sansio.http import parse_cookie
-
         header = "; ".join(self.headers.get_all("cookie"))
         header = header.encode("latin-1", "replace").decode(errors="replace")
         # Werkzeug ignores these spaces too, but takes quadratic time if a malformed value follows.
@@ -146,8 +144,6 @@ class Request:
 
     @cached_property
     def _form(self) -> Form:
-        from nuntwist.app.routes.forms import parse_form
-
         return parse_form(self.body, self.headers.get("content-type", ""))
 
     def json(self) -> Any:

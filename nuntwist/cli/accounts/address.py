@@ -2,9 +2,13 @@
 server, and only the settings that say where the accounts are."""
 
 import click
+lazy from django.core.exceptions import ValidationError
 
 from nuntwist.cli.accounts import store
 from nuntwist.cli.output import CliError, printable, say
+
+# These can be imported only after Django is set up.
+lazy from nuntwist.accounts.administration import change_address
 
 
 @click.command("set-email")
@@ -18,10 +22,6 @@ def set_email(account: str, email: str) -> None:
     may be running.
     """
     with store.django_on(store.find_writable()):
-        from django.core.exceptions import ValidationError
-
-        from nuntwist.accounts.administration import change_address
-
         try:
             account_id, old_email, new_email = change_address(account, email)
         except ValidationError as error:

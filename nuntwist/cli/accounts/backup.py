@@ -28,6 +28,9 @@ from nuntwist.cli.output import CliError, printable, remark, say, shown
 from nuntwist.cli.text_input import STANDARD
 from nuntwist.storage.data_directory import make_directory
 
+# These can be imported only after Django is set up.
+lazy from nuntwist.accounts.transfer import export_accounts, import_accounts
+
 SAME_SECRET: Final = (
     "The accounts keep their secret, so this server can sign in as any user of the server that made"
     " the backup; for a test server, follow docs/operations/staging.md instead."
@@ -156,8 +159,6 @@ def import_into(target: PostgresLocation, directory: Path, may_replace: Callable
     schema = store.schema_at(target)
     schema.check_connection()
     with store.django_on(target, backup_file=directory / SQLITE_FILE):
-        from nuntwist.accounts.transfer import import_accounts
-
         if not import_accounts(schema, secret, may_replace):
             raise CliError(
                 f"There are accounts in {target} already: choose another NUN_SET_NAME, or stop"
@@ -193,8 +194,6 @@ def replace_secret(directory: Path) -> None:
 def _export(source: PostgresLocation, temporary: Path) -> None:
     """Write the files of a backup of PostgreSQL into a temporary directory."""
     with store.django_on(source, backup_file=temporary / SQLITE_FILE):
-        from nuntwist.accounts.transfer import export_accounts
-
         (temporary / SECRET_FILE).write_text(export_accounts())
 
 

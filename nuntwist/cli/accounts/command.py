@@ -15,6 +15,8 @@ from nuntwist.cli.accounts.importing import import_users
 from nuntwist.cli.accounts.listing import list_accounts
 from nuntwist.cli.accounts.password import set_password
 from nuntwist.storage.volumes import require_volume
+lazy from nuntwist.accounts.server import serve
+lazy from nuntwist.server.notify import READY, WATCHDOG, notify
 
 
 @click.group(
@@ -48,9 +50,6 @@ def accounts(context: click.Context, app: str | None) -> None:
         os.execve(sys.executable, command, os.environ | MALLOC_VARIABLES)
     if app is not None:
         os.environ["NUN_APP"] = app
-    from nuntwist.accounts.server import serve
-    from nuntwist.server.notify import READY, WATCHDOG, notify
-
     serve(
         on_ready=lambda: notify(READY, os.environ), heartbeat=lambda: notify(WATCHDOG, os.environ)
     )

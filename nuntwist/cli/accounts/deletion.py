@@ -10,6 +10,7 @@ from urllib.parse import quote, urlencode
 
 import click
 from msgspec import json
+lazy from django.core.exceptions import ValidationError
 
 from nuntwist.accounts.config import sign_up_policy
 from nuntwist.cli.accounts import store
@@ -17,6 +18,10 @@ from nuntwist.cli.classic_client import CommandRefused, RemoteNode, admin_passwo
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.python_client import confirm, require_terminal, yes_option
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
+
+# These can be imported only after Django is set up.
+lazy from nuntwist.accounts import administration
+lazy from nuntwist.accounts.current_account import user_claims
 
 _OUTCOME_UNKNOWN: Final = (
     "The account is not deleted, but delete_account may run if the node has received the call."
@@ -51,11 +56,6 @@ def delete(account: str, database: str, account_only: bool, yes: bool) -> None:
     node = _node()
     location = store.find_writable()
     with store.django_on(location):
-        from django.core.exceptions import ValidationError
-
-        from nuntwist.accounts import administration
-        from nuntwist.accounts.current_account import user_claims
-
         try:
             found = administration.describe_account(account)
         except ValidationError as error:

@@ -22,6 +22,9 @@ from nuntwist.cli.output import (
 from nuntwist.cli.text_input import input_name
 from nuntwist.errors import counted
 
+# These can be imported only after Django is set up.
+lazy from nuntwist.accounts import database, importing
+
 _FIELDS: Final = ("user", "email", "status")
 # The signal may arrive during the commit.
 _INTERRUPTED: Final = "The import was interrupted, and has created all accounts or none: repeat it."
@@ -58,8 +61,6 @@ def import_users(file: str, as_json: bool) -> None:
 
 def _import(file: UserFile, data: Path | PostgresLocation) -> None:
     with store.django_on(data):
-        from nuntwist.accounts import database, importing
-
         # The tables may be those of an older release, as after a restore.
         database.set_up()
         with progress("Importing", importing.PASSES * len(file.users)) as bar:

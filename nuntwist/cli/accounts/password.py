@@ -4,10 +4,14 @@ running server, and only the settings that say where the accounts are."""
 import sys
 
 import click
+lazy from django.core.exceptions import ValidationError
 
 from nuntwist.cli.accounts import store
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.text_input import read_line
+
+# These can be imported only after Django is set up.
+lazy from nuntwist.accounts.passwords import set_as_operator
 
 MAX_LINE = 4096
 
@@ -24,10 +28,6 @@ def set_password(email: str, create: bool) -> None:
     """
     data = store.find_writable()
     with store.django_on(data):
-        from django.core.exceptions import ValidationError
-
-        from nuntwist.accounts.passwords import set_as_operator
-
         try:
             disconnected = set_as_operator(email, _read_password, create=create)
         except ValidationError as error:

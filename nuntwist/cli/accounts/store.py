@@ -4,15 +4,17 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import django
+lazy from django.conf import settings
+lazy from django.db import Error, connections
 
 from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation, data_path, postgres_location
 from nuntwist.cli.accounts.extra import require_extra, require_postgres_extra
 from nuntwist.cli.node_directory import node_directory
 from nuntwist.cli.output import CliError, printable
-
-if TYPE_CHECKING:
-    from nuntwist.accounts.postgresql import AccountsSchema
+lazy from nuntwist.accounts import database
+lazy from nuntwist.accounts.postgresql import AccountsSchema
 
 
 def find() -> Path | PostgresLocation:
@@ -69,8 +71,6 @@ def _data_directory() -> Path:
 def schema_at(location: PostgresLocation) -> AccountsSchema:
     """Return the schema at a location, without connecting; raise NodeError if it is invalid."""
     require_postgres_extra()
-    from nuntwist.accounts.postgresql import AccountsSchema
-
     return AccountsSchema(location)
 
 
@@ -93,10 +93,6 @@ def django_on(store: Path | PostgresLocation, backup_file: Path | None = None) -
     :raise CliError: if a query fails.
     """
     require_extra()
-    import django
-    from django.conf import settings
-    from django.db import Error, connections
-
     os.environ["DJANGO_SETTINGS_MODULE"] = "nuntwist.accounts.settings"
     if isinstance(store, Path):
         os.environ["ACCOUNTS_DATA"] = str(store.absolute())
@@ -106,8 +102,6 @@ def django_on(store: Path | PostgresLocation, backup_file: Path | None = None) -
     if backup_file is not None:
         settings.DATABASES["backup"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": backup_file}
     django.setup()
-    from nuntwist.accounts import database
-
     try:
         yield
     except Error as error:

@@ -22,6 +22,7 @@ from nuntwist.cli.python_client import admin, client_errors, sentence, when_repl
 from nuntwist.cli.rule_lines import check_rules
 from nuntwist.cluster.shared_log.losses import REMEDY
 from nuntwist.model.access.rules import parser
+lazy from nuntwist.programs.serve.stored_set import StoredSet
 
 
 @click.command()
@@ -81,8 +82,6 @@ def _is_first_deployment(node: RemoteNode) -> bool:
     else:
         return False
     require_postgres_extra()
-    from nuntwist.programs.serve.stored_set import StoredSet
-
     with StoredSet.from_environment() as stored:
         if stored.has_lost_writes():
             raise CliError(f"PostgreSQL has lost acknowledged writes of {stored}. {REMEDY}.")

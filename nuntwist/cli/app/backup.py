@@ -59,6 +59,7 @@ from nuntwist.programs.serve.restore_request import (
 from nuntwist.server.children import record
 from nuntwist.settings import DATA_FOLDER
 from nuntwist.storage.data_directory import LOCK_NAME, DiskFiles, is_lock_held, make_directory
+lazy from nuntwist.cli.app.postgres_restore import restore_into_postgres
 
 ACCOUNTS: Final = "accounts.zip"
 MODE: Final = "force-keep-rules"
@@ -172,8 +173,6 @@ def restore_app(
         if is_named:
             raise CliError("With NUN_OPLOG, this restores into PostgreSQL: leave out --host.")
         require_postgres_extra()
-        from nuntwist.cli.app.postgres_restore import restore_into_postgres
-
         restore_into_postgres(folder / ARCHIVE, folder / ACCOUNTS, allow_missing_files, is_copy)
         return
     flags = [ALLOW_MISSING] if allow_missing_files else []

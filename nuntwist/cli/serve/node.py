@@ -27,6 +27,9 @@ from nuntwist.server.notify import set_parent_socket
 from nuntwist.server.service import DatabaseService
 from nuntwist.tap import TwistdNode
 
+# This module needs psycopg, which is optional.
+lazy from nuntwist.programs.serve.instance import InstanceEngine, instance_node
+
 
 def _exit_with_restart_loop(channel: int) -> None:
     try:
@@ -53,9 +56,6 @@ def _make_node(reactor: Any, url: str, is_first: bool) -> DatabaseService:
     plan = ServePlan(rules_text, rules, environment, listener, is_first)
     if not os.environ.get("NUN_OPLOG"):
         return single_node(reactor, plan)
-    # Import late, because psycopg is optional.
-    from nuntwist.programs.serve.instance import InstanceEngine, instance_node
-
     postgres = InstanceEngine(is_first)
     instance = instance_node(reactor, plan, postgres)
     if not postgres.stored_set.has_data():

@@ -10,6 +10,9 @@ from http.server import BaseHTTPRequestHandler
 from socketserver import TCPServer
 from typing import TYPE_CHECKING, Final
 
+lazy import jwt
+lazy from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
 if TYPE_CHECKING:
     from jwt import PyJWK
 
@@ -52,9 +55,6 @@ class FakeAccounts:
     def _key(self) -> PyJWK:
         """The signing key. It is generated and served at its first use, since most tests need
         none."""
-        import jwt
-        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
         key = Ed25519PrivateKey.generate()
         public = jwt.algorithms.OKPAlgorithm.to_jwk(key.public_key(), as_dict=True)
         self._server.key_set = json.dumps({"keys": [public]}).encode()
@@ -70,8 +70,6 @@ class FakeAccounts:
         :param expires: in seconds since 1970.
         :param profile: the claims ``name`` and ``picture``, if the account has them.
         """
-        import jwt
-
         claims: Mapping[str, object]
         if email is None:
             claims = {"sub": secrets.token_hex(_ID_LENGTH // 2), "guest": True}

@@ -11,6 +11,10 @@ from nuntwist.features.files.stores.folder import FolderStore
 from nuntwist.features.files.stores.memory import MemoryStore
 from nuntwist.settings import Settings
 
+# These load boto3, which takes half a second.
+lazy from nuntwist.features.files.stores.s3 import S3Store
+lazy from nuntwist.storage.snapshots.stores.s3 import connect
+
 __all__ = ["FileStore", "FolderStore", "MemoryStore", "MissingObject", "NoRoom", "open_store"]
 
 
@@ -22,10 +26,6 @@ def open_store(location: str, settings: Settings) -> FileStore:
     """
     if not location.startswith("s3://"):
         return FolderStore(location)
-    # Import these only when they are needed, because boto3 takes half a second to load.
-    from nuntwist.features.files.stores.s3 import S3Store
-    from nuntwist.storage.snapshots.stores.s3 import connect
-
     bucket, _, prefix = location.removeprefix("s3://").partition("/")
     client = connect(
         settings.s3_api_url, settings.s3_key_id, settings.s3_secret_key, retries=settings.s3_retry

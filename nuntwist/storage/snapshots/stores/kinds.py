@@ -4,8 +4,6 @@
 (:class:`nuntwist.interfaces.IStorageKind`, docs/reference/plugins.md).
 """
 
-from typing import TYPE_CHECKING
-
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IStorage, IStorageKind
 from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
@@ -13,8 +11,8 @@ from nuntwist.plugin_loading import find_plugin, starting
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.storage.snapshots.stores.heartbeat import PrefixHeartbeat
 
-if TYPE_CHECKING:
-    from nuntwist.storage.snapshots.stores.s3 import BucketCopy
+# This loads boto3, which takes half a second.
+lazy from nuntwist.storage.snapshots.stores.s3 import BucketCopy, Prefix, connect
 
 S3 = "s3"
 BUILT_IN_STORAGES = ("disk", S3)
@@ -48,9 +46,6 @@ def make_copy(setup: StorageSetup) -> BucketCopy:
 
     :raise StartError: if boto3 is not installed, or refuses a setting.
     """
-    # Import this only when it is needed; it loads boto3, which takes half a second.
-    from nuntwist.storage.snapshots.stores.s3 import BucketCopy, Prefix, connect
-
     config = setup.config
     inflight = config.s3_max_inflight_requests
     retries = config.s3_retry
