@@ -6,7 +6,7 @@ dialect encodes it in its own way. ``CommandError`` is the exception that carrie
 """
 
 from enum import Enum
-from typing import Final
+from typing import Final, override
 
 from msgspec import Struct, structs
 lazy from OpenSSL.crypto import Error as CertificateError
@@ -282,6 +282,7 @@ class AddressInUse(StartError):
         self.reason = reason
         self.setting = setting
 
+    @override
     def __str__(self) -> str:
         return (
             f"Cannot listen on {self.endpoint}: {self.reason}. Another node may be running: stop"

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 from pathlib import Path
+from typing import override
 
 from playwright.sync_api import Browser
 
@@ -79,9 +80,11 @@ class RelayServer(Process):
         self.cores = cores
         (self.port,) = free_ports(1)
 
+    @override
     def command(self) -> Sequence[str]:
         return [sys.executable, relay.__file__, str(self.port)]
 
+    @override
     def responds(self) -> bool:
         socket.create_connection((HOST, self.port)).close()
         return True

@@ -1,5 +1,7 @@
 """A blocking client for the benchmarks that simulate a page with a ``Caller``."""
 
+from typing import override
+
 from benchmarks.harness.wire import BROWSER_HEADERS, split_frames
 from tests.support.inputs.attacks import Caller
 
@@ -9,5 +11,6 @@ class BrowserCaller(Caller):
 
     HEADERS = BROWSER_HEADERS
 
+    @override
     def _split(self, data: bytes) -> tuple[list[tuple[int, bytes]], bytes]:
         return split_frames(data)

@@ -12,6 +12,7 @@ import socket
 import urllib.request
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from typing import override
 
 from benchmarks.harness.servers import HOST, PATIENCE, Process, ServerError
 from benchmarks.harness.wire import Ring
@@ -109,6 +110,7 @@ class EtcdServer(Process):
     def installed() -> bool:
         return shutil.which("etcd") is not None
 
+    @override
     def command(self) -> Sequence[str]:
         peer_url = f"http://{HOST}:{self._peer_port}"
         return [
@@ -121,6 +123,7 @@ class EtcdServer(Process):
             f"--initial-cluster=default={peer_url}",
         ]
 
+    @override
     def responds(self) -> bool:
         with urllib.request.urlopen(f"{self.url}/health", timeout=PATIENCE) as response:
             return b"true" in response.read()

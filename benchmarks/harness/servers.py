@@ -20,7 +20,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, override
 
 from benchmarks.harness.wire import Dialect, NunTcp, NunWebSocket, Redis, frame, resp
 from tests.support.processes.launcher import NODE_ARGUMENTS, Launcher, clean_environment, twistd
@@ -148,9 +148,11 @@ class Node(Process):
         """Set environment variables for the node's next start."""
         self._variables.update(variables)
 
+    @override
     def command(self) -> Sequence[str]:
         return [*twistd(), *NODE_ARGUMENTS]
 
+    @override
     def environment(self) -> dict[str, str]:
         # Use only environment variables, because their names are stable, so that earlier revisions
         # understand them too.
@@ -166,6 +168,7 @@ class Node(Process):
             **self._variables,
         }
 
+    @override
     def responds(self) -> bool:
         """Create the database if it is missing, and return whether a key can be read from it."""
         with socket.create_connection((HOST, self._tcp), PATIENCE) as connection:
@@ -295,9 +298,11 @@ class ServedApplication(Node):
         super().__init__(directory, None, tree, variables=variables)
         self.cores = set(range(os.cpu_count() or 1))
 
+    @override
     def command(self) -> Sequence[str]:
         return [sys.executable, "-m", "nuntwist.cli", "serve", f"--bind={HOST}"]
 
+    @override
     def environment(self) -> dict[str, str]:
         return {
             "ACCOUNTS_ORIGIN": self.http_url,
@@ -308,6 +313,7 @@ class ServedApplication(Node):
             "NUN_HTTP_ADDR": "",
         }
 
+    @override
     def responds(self) -> bool:
         """Return True once the node and its accounts server are ready."""
         for path in ("/readyz", "/accounts/keys"):
@@ -346,6 +352,7 @@ class RedisServer(Process):
     def installed() -> bool:
         return shutil.which("redis-server") is not None
 
+    @override
     def command(self) -> Sequence[str]:
         settings = {
             "port": str(self.port),
@@ -367,6 +374,7 @@ class RedisServer(Process):
         ]
         return ["redis-server", *options]
 
+    @override
     def responds(self) -> bool:
         with socket.create_connection((HOST, self.port), PATIENCE) as connection:
             response = ask(connection, resp(b"GET", b"key:000000000000"), 1)

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from benchmarks.harness.audience import Audience, Page, Params
 from benchmarks.harness.bench import Bench, Player, alternate
@@ -335,6 +335,7 @@ class _Probe(threading.Thread):
         self._asked: float | None = None
         self._ending = threading.Event()
 
+    @override
     def run(self) -> None:
         while not self._ending.is_set():
             # If the previous request failed, keep its start time, so that the latency includes all

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 
 import psutil
 
@@ -98,6 +98,7 @@ LARGER_MACHINE = Machine(2048, 1_500_000, 7_000)
 class _Server(ServedApplication):
     """The application whose memory is measured."""
 
+    @override
     def responds(self) -> bool:
         """Return True once a visitor can log in, and the sign-in page is served."""
         BrowserCaller(self.http_address, "app").close()

@@ -14,7 +14,7 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 from unicodedata import normalize
 from urllib.parse import urlencode
 
@@ -135,6 +135,7 @@ class OwnAddressForm(forms.Form):
         super().__init__(**options)
         self._email = user.email.lower()
 
+    @override
     def clean(self) -> dict[str, Any]:
         """Apply the rate limits, and return the address."""
         guards.count_mail(allauth_context.request, self._email)

@@ -16,6 +16,7 @@ from email.headerregistry import Address
 from email.utils import unquote
 from ipaddress import ip_address
 from pathlib import Path
+from typing import override
 from urllib.parse import SplitResult, urlsplit
 
 from nuntwist.accounts.sign_up import SignUpPolicy
@@ -88,6 +89,7 @@ class PostgresLocation:
     schema: str
     variable: str
 
+    @override
     def __str__(self) -> str:
         return f"the schema {self.schema} in PostgreSQL"
 

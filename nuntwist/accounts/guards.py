@@ -14,7 +14,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import wraps
-from typing import Any, NoReturn
+from typing import Any, NoReturn, override
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from allauth.core.exceptions import ImmediateHttpResponse
@@ -398,6 +398,7 @@ class SessionOutageMiddleware(SessionMiddleware):
         _logger.warning("A request has lost a race for an account (%s).", type(error).__name__)
         return refusal(request, ACCOUNT_CHANGED, 409)
 
+    @override
     def process_response(self, request: HttpRequest, response: Any) -> Any:
         """Save the session, which may be the first write of the request."""
         try:

@@ -5,6 +5,7 @@ thread runs meanwhile. So the head of each request is first reduced to what this
 """
 
 import re
+from typing import override
 
 from waitress.parser import HTTPRequestParser, ParsingError
 
@@ -90,6 +91,7 @@ def _own_cookies(header: str) -> str:
 class ReducingParser(HTTPRequestParser):
     """The request parser of waitress, behind :func:`reduce_head`."""
 
+    @override
     def parse_header(self, header_plus: bytes) -> None:
         """Parse the request line and the headers."""
         head = reduce_head(header_plus.decode("latin-1"))

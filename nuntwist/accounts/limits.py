@@ -15,6 +15,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from typing import override
 
 from nuntwist.base.recent import Recent
 
@@ -268,6 +269,7 @@ class OnceAMinute(logging.Filter):
         self._passed_at: dict[object, float] = {}
         self._left_out: Counter[object] = Counter()
 
+    @override
     def filter(self, record: logging.LogRecord) -> bool:
         """Return whether to log a record."""
         if record.name == "django.request" and not record.exc_info:

@@ -10,7 +10,7 @@ is validated and hashed in Unicode's composed form, NFC, as RFC 8265 recommends.
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any
+from typing import Any, override
 from unicodedata import normalize
 
 from allauth.account import views as allauth_views
@@ -43,6 +43,7 @@ class PasswordHasher(PBKDF2PasswordHasher):
 
     iterations = 600_000
 
+    @override
     def encode(self, password: str, salt: str, iterations: int | None = None) -> str:
         """Hash a password, without occupying a connection to the database meanwhile."""
         database.release_connection()

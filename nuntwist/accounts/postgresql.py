@@ -8,7 +8,7 @@ import logging
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Final
+from typing import Any, Final, override
 from uuid import uuid4
 
 import psycopg
@@ -49,6 +49,7 @@ class AccountsSchema:
 
         class Connection(psycopg.Connection[Any]):
             @classmethod
+            @override
             def connect(cls, *arguments: Any, **options: Any) -> Any:
                 return connect_for_pool(options)
 

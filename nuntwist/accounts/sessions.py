@@ -2,7 +2,7 @@
 users. The module ``current_account`` checks whether a session may get a token."""
 
 from datetime import timedelta
-from typing import Any
+from typing import Any, override
 
 from allauth.usersessions.models import UserSession
 from django.conf import settings
@@ -40,6 +40,7 @@ class SessionStore(db.SessionStore):
         # A cookie can hold any character, and PostgreSQL refuses a query with NUL in it.
         super().__init__(session_key if session_key and session_key.isalnum() else None)
 
+    @override
     def load(self) -> dict[str, Any]:
         """Read the session without the ORM, which would take a fifth of the time for a token."""
         now = connection.ops.adapt_datetimefield_value(timezone.now())
@@ -49,6 +50,7 @@ class SessionStore(db.SessionStore):
         # Django's own method also discards the key of a session that has ended.
         return super().load() if row is None else self.decode(row[0])
 
+    @override
     def get_session_cookie_age(self) -> int:
         """Return the lifetime of the session's cookie and database row, in seconds."""
         return settings.SESSION_COOKIE_AGE if SESSION_KEY in self else SIGN_IN_SECONDS

@@ -2,6 +2,7 @@
 
 import ssl
 from functools import cached_property
+from typing import override
 
 from django.core.mail.backends.smtp import EmailBackend
 
@@ -12,6 +13,7 @@ class SmtpBackend(EmailBackend):
     """Sends e-mails to the server of ``ACCOUNTS_MAIL``."""
 
     @cached_property
+    @override
     def ssl_context(self) -> ssl.SSLContext:
         """The context for ``smtps`` and ``smtp+starttls``."""
         return client_context()

@@ -16,7 +16,7 @@ import math
 import string
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, override
 from urllib.parse import quote_from_bytes, urlsplit
 
 from msgspec import json
@@ -135,6 +135,7 @@ class _NewcomerLimiter(FairLimiter):
         self._last_retry_at = min(retry_at, now + MAX_RETRY_SECONDS)
         return self._last_retry_at - now
 
+    @override
     def _is_paused(self) -> bool:
         if self._is_pausing:
             return True
@@ -176,6 +177,7 @@ class AccountsProxy(HttpHandler):
         self._keys = core.provider_keys
         self._clock = clock
 
+    @override
     def render(self, request: HttpRequest) -> int | None:
         if not request.target.startswith(ACCOUNTS_ROOT):
             return None
@@ -187,9 +189,11 @@ class AccountsProxy(HttpHandler):
         finished.addErrback(lambda _: forwarded.cancel())
         return NOT_DONE_YET
 
+    @override
     def body_limit(self, method: bytes, target: bytes) -> int | None:
         return MAX_BODY if target.startswith(ACCOUNTS_ROOT) else None
 
+    @override
     def early_refusal(self, unparsed: int, is_at_capacity: bool) -> bytes | None:
         if not (self._newcomers.is_too_long(unparsed) or is_at_capacity):
             return None
@@ -197,6 +201,7 @@ class AccountsProxy(HttpHandler):
         body = _error_body(seconds)
         return _EARLY_REFUSAL % (max(2, seconds), len(body), body)
 
+    @override
     def waiting_renewals(self) -> int:
         return self._renewals.waiting_addresses
 
@@ -296,12 +301,14 @@ class _BodyReader(Protocol):
         self.body: Deferred[bytes] = Deferred(lambda _: self.transport.loseConnection())
         self._data = b""
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         self._data += data
         if len(self._data) > MAX_RESPONSE and not self.body.called:
             self.transport.loseConnection()
             self.body.errback(ResponseTooLarge())
 
+    @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self.body.called:
             return

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from nuntwist.base.time_limit import TimeLimit
 from nuntwist.config import NodeConfig
@@ -68,6 +68,7 @@ class StepsInFolder(TimeLimit):
         self._folder = folder
         self._names = names
 
+    @override
     def run[Result](self, name: str, function: Callable[..., Result], *arguments: Any) -> Result:
         """Call a function under the time limit."""
         if name in self._names:

@@ -8,7 +8,7 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from nuntwist.app import App
 from nuntwist.app.accounts_proxy import accounts_proxy
@@ -97,10 +97,12 @@ class ApplicationPart(ServicePart):
     _service: DatabaseService
     _supervisor: AppSupervisor | None = None
 
+    @override
     def prepare(self, setup: NodeSetup) -> None:
         if not self._service.is_worker:
             warn_of_env_file(self._service.config)
 
+    @override
     def load(self, setup: NodeSetup) -> None:
         config = self._service.config
         if not config.app:
@@ -130,17 +132,20 @@ class ApplicationPart(ServicePart):
                 )
         return apps
 
+    @override
     def extend(self) -> None:
         service = self._service
         name = service.config.app_database.encode()
         processes = {name: self._supervisor} if self._supervisor else {}
         self._layer = ApplicationLayer(service.node, service.reactor.callFromThread, processes)
 
+    @override
     def http_handlers(self) -> list[HttpHandler]:
         config = self._service.config
         public = os.path.abspath(config.public_dir) if config.app else config.public_dir
         return self._layer.http_handlers(config, self._service.reactor, public)
 
+    @override
     def opened(self) -> None:
         service = self._service
         if service.setup.owns_process and service.node.apps:
@@ -148,23 +153,28 @@ class ApplicationPart(ServicePart):
             fatal_calls.open(service.config.dbs_dir, service.config.function_timeout)
             service.closing.callback(fatal_calls.close)
 
+    @override
     async def become_ready(self) -> None:
         if self._supervisor is not None:
             self._supervisor.start_spawning()
             await self._supervisor.first_start
 
+    @override
     def why_not_ready(self) -> str | None:
         is_starting = self._supervisor is not None and not self._supervisor.first_start.called
         return "the application process is starting" if is_starting else None
 
+    @override
     def ready(self) -> None:
         # The stored rules may be out of date until the node has caught up.
         warn_of_other_rules(self._service.config, self._service.node.core.catalogue)
 
+    @override
     def begin_stop(self) -> None:
         if self._supervisor is not None:
             self._supervisor.stop_spawning()
 
+    @override
     async def stop(self) -> None:
         if self._supervisor is not None:
             await self._supervisor.stop()
@@ -182,6 +192,7 @@ class RulesDeployment(ServicePart):
     creates_database: bool = False
     _deployment: Deployment | None = None
 
+    @override
     def opened(self) -> None:
         service = self._service
         config = service.setup.resolved_config
@@ -193,6 +204,7 @@ class RulesDeployment(ServicePart):
             )
             self._deployment.begin(self.creates_database)
 
+    @override
     async def become_ready(self) -> None:
         if self._deployment is not None:
             await self._service.replicas.flush()

@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, override
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
@@ -171,6 +171,7 @@ class PostgresConnection(psycopg.Connection[Any]):
         with self._socket_lock, suppress(OSError), self._socket:
             self._socket.shutdown(socket.SHUT_RDWR)
 
+    @override
     def close(self) -> None:
         super().close()
         self.interrupt()

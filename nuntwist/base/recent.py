@@ -1,6 +1,7 @@
 """A cache with a limited number of entries, for tables whose keys clients can choose."""
 
 from collections import OrderedDict
+from typing import override
 
 
 class Recent[K, V](OrderedDict[K, V]):
@@ -9,6 +10,7 @@ class Recent[K, V](OrderedDict[K, V]):
     def __init__(self, size: int) -> None:
         self._size = size
 
+    @override
     def __setitem__(self, key: K, value: V) -> None:
         super().__setitem__(key, value)
         self.move_to_end(key)

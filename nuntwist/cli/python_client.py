@@ -5,7 +5,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final
+from typing import Final, override
 
 import click
 
@@ -30,6 +30,7 @@ token_option: Final = click.option(
 class _StderrHandler(logging.Handler):
     """Prints the client's log messages, such as a lost connection, on standard error."""
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         remark(sentence(record.getMessage()))
 

@@ -2,7 +2,7 @@
 
 import math
 import re
-from typing import Any, Final
+from typing import Any, Final, override
 
 import click
 
@@ -44,6 +44,7 @@ class Seconds(click.FloatRange):
     def __init__(self, may_be_zero: bool) -> None:
         super().__init__(0, 86_400, min_open=not may_be_zero)
 
+    @override
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         seconds = super().convert(value, param, ctx)
         if math.isnan(seconds):

@@ -2,7 +2,7 @@
 
 import random
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, override
 
 from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.interfaces import IAddress, IHostResolution, IResolutionReceiver
@@ -14,6 +14,7 @@ class NameEndpoint(HostnameEndpoint):
     accepts a name with an underscore, which many containers have."""
 
     @staticmethod
+    @override
     def _hostAsBytesAndText(host: Any) -> tuple[bool, bytes, str]:
         if "_" in host and host.isascii():
             return False, host.encode(), host
@@ -23,6 +24,7 @@ class NameEndpoint(HostnameEndpoint):
 class ShuffledEndpoint(NameEndpoint):
     """Tries the addresses of a name in a random order; :mod:`nuntwist.client.sockets` says why."""
 
+    @override
     def _getNameResolverAndMaybeWarn(self, reactor: object) -> Any:
         return _ShufflingResolver(super()._getNameResolverAndMaybeWarn(reactor))
 

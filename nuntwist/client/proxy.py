@@ -9,7 +9,7 @@ from base64 import b64encode
 from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_address, ip_network
-from typing import Final
+from typing import Final, override
 from urllib.parse import unquote_to_bytes, urlsplit
 lazy from urllib.request import getproxies_environment
 
@@ -32,6 +32,7 @@ class Proxy:
     port: int
     request: bytes = field(repr=False)
 
+    @override
     def __str__(self) -> str:
         return f"the proxy {_authority(self.host, self.port)}"
 

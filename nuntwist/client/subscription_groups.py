@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Hashable, Iterator
+from typing import override
 
 from nuntwist.client.values import matches
 
@@ -28,11 +29,13 @@ class PatternGroups[Item](Groups[str, Item]):
         super().__init__()
         self._prefix_lengths: Counter[int] = Counter()
 
+    @override
     def join(self, name: str, subscription: Item) -> None:
         super().join(name, subscription)
         if name.endswith("*"):
             self._prefix_lengths[len(name) - 1] += 1
 
+    @override
     def leave(self, name: str, subscription: Item) -> None:
         super().leave(name, subscription)
         if name.endswith("*"):

@@ -5,7 +5,7 @@ import weakref
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar, cast, override
 
 from msgspec import Raw
 
@@ -84,12 +84,15 @@ class Picture[T = Any](Mapping[str, T]):
         """The value, if one key is watched; None while the key does not exist."""
         return self._values.get(self._pattern)
 
+    @override
     def __getitem__(self, key: str) -> T:
         return self._values[key]
 
+    @override
     def __len__(self) -> int:
         return len(self._values)
 
+    @override
     def __iter__(self) -> Iterator[str]:
         if self._order is None:
             self._order = sorted(self._values)
@@ -97,6 +100,7 @@ class Picture[T = Any](Mapping[str, T]):
             self._values = {key: self._values[key] for key in self._order}
         return iter(self._order)
 
+    @override
     def __repr__(self) -> str:
         return f"Picture({dict(self)!r})"
 
@@ -154,6 +158,7 @@ class CallResult[T = Any]:
             raise self.error
         return self._value
 
+    @override
     def __repr__(self) -> str:
         return f"CallResult({self.error or self._value!r})"
 

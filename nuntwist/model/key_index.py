@@ -13,7 +13,7 @@ indexes, live queries and long listings keep themselves current that way.
 from bisect import bisect, bisect_left
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, override
 
 from sortedcontainers import SortedList
 
@@ -294,6 +294,7 @@ class KeyIndex(SortedIndex):
             if left:
                 yield None
 
+    @override
     def _current(self) -> _Items:
         if self._waiting:
             waiting, self._waiting = self._waiting, {}

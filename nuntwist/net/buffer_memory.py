@@ -8,7 +8,7 @@ Downloads and large requests adapt to the room that is left (:mod:`nuntwist.net.
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from functools import partial
-from typing import ClassVar, Final
+from typing import ClassVar, Final, override
 
 from nuntwist.base.addresses import peer_name
 from nuntwist.base.client_memory import ClientMemory
@@ -139,6 +139,7 @@ class InputMemory(BufferMemory):
         """Undo :meth:`begin_large`, from the next call of :meth:`set_size` on."""
         self._large.discard(connection)
 
+    @override
     def set_size(self, connection: IConnection, size: int) -> None:
         self._small_total -= self._small.pop(connection, 0)
         is_small = COUNTED_BYTES < size <= SMALL_BYTES and connection not in self._large
@@ -147,6 +148,7 @@ class InputMemory(BufferMemory):
             self._small_total += size
         super().set_size(connection, size)
 
+    @override
     def enforce_limit(self) -> None:
         if self.room < 0 <= self.room_for_large:
             sizes = self._small.copy()
@@ -175,6 +177,7 @@ class OutputMemory(BufferMemory):
         self._caches = OrderedDict[Callable[[], None], int]()
         self._progress: dict[IConnection, ReadProgress] = {}
 
+    @override
     def set_size(self, connection: IConnection, size: int) -> None:
         if size > COUNTED_BYTES:
             unsent = partial(unsent_bytes, connection.transport)
@@ -203,6 +206,7 @@ class OutputMemory(BufferMemory):
         usage = self.usage_by_address()
         return rank > VISITOR or is_far_above_share(max(usage.values()), usage[address] + size)
 
+    @override
     def enforce_limit(self) -> None:
         self._make_room(0)
         super().enforce_limit()

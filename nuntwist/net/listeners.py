@@ -16,7 +16,7 @@ import os
 import socket
 import stat
 import sys
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.application.service import Service
 from twisted.internet import tcp, unix
@@ -64,6 +64,7 @@ class InheritedUnixPort(UnixPort):
 
     path: str | bytes
 
+    @override
     def startListening(self) -> None:
         path = os.fsencode(self.path)
         if path[:1] != b"\0":
@@ -71,6 +72,7 @@ class InheritedUnixPort(UnixPort):
             self.mode = stat.S_IMODE(os.stat(path).st_mode)
         super().startListening()
 
+    @override
     def connectionLost(self, reason: Failure) -> None:
         tcp.Port.connectionLost(self, reason)
 
@@ -78,6 +80,7 @@ class InheritedUnixPort(UnixPort):
 class Ipv6OnlyPort(FastPort):
     """A port on ``[::]`` that leaves IPv4 to another socket."""
 
+    @override
     def createInternetSocket(self) -> socket.socket:
         created: socket.socket = super().createInternetSocket()
         created.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -151,9 +154,11 @@ class ProxyHeaderProtocol(Protocol):
         self._policy = policy
         self._held = b""
 
+    @override
     def connectionMade(self) -> None:
         self._policy.handshakes.start(self)
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         """Parse the header, and let the next protocol take over."""
         transport = self.transport
@@ -186,6 +191,7 @@ class ProxyHeaderProtocol(Protocol):
         self.transport.abortConnection()
         return peer_name(self.transport)
 
+    @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._policy.handshakes.cancel(self)
 
@@ -374,6 +380,7 @@ class Listeners(Service):
         listening: IListeningPort = port
         return listening
 
+    @override
     def stopService(self) -> Deferred[Any]:
         """Stop listening.
 

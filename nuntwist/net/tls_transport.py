@@ -8,7 +8,7 @@ rest then waits as a task of the account, and the socket is not read meanwhile.
 """
 
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, override
 
 from OpenSSL import SSL
 from twisted.internet.protocol import connectionDone
@@ -67,6 +67,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
     _records: list[bytes] | None = None
     """The encrypted records of the current write; None outside a write."""
 
+    @override
     def makeConnection(self, transport: Any) -> None:
         server: Any = self.factory.wrappedFactory
         self._scheduler: Scheduler = server.pipeline.scheduler
@@ -81,6 +82,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
         """Whether the client has begun the TLS handshake, and has not finished it."""
         return self._begun and not self._handshakeDone
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         """Decrypt input now if the scheduler allows it; otherwise queue it."""
         is_first = not self._begun
@@ -177,6 +179,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
             self._hold(data[used:])
             self._submit()
 
+    @override
     def _flushReceiveBIO(self) -> None:
         """Pass all decrypted records to the wrapped protocol in one call, instead of Twisted's one
         call per record.
@@ -205,6 +208,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
         if is_closed or failure is not None:
             self._tlsShutdownFinished(failure)
 
+    @override
     def _write(self, data: bytes) -> None:
         """Pass all records to the transport in one call, instead of Twisted's one call per record.
 
@@ -220,6 +224,7 @@ class TlsTransport(TLSMemoryBIOProtocol):
         if records:
             self.transport.write(b"".join(records))
 
+    @override
     def _flushSendBIO(self) -> None:
         if self._records is None:
             super()._flushSendBIO()
@@ -261,11 +266,13 @@ class TlsTransport(TLSMemoryBIOProtocol):
         self._release()
         self.abortConnection()
 
+    @override
     def _tlsShutdownFinished(self, reason: Failure | None) -> None:
         if reason is not None:
             reason.cleanFailure()
         super()._tlsShutdownFinished(reason)
 
+    @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._release()
         super().connectionLost(reason)

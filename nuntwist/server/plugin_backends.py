@@ -7,7 +7,7 @@ turns an unexpected exception into an error that the interface names, or ends th
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import Any, override
 
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.logger import Logger
@@ -150,6 +150,7 @@ class PluginStorage(_Backend):
     def has_remote_copy(self) -> bool:
         return bool(getattr(self.original, "has_remote_copy", False))
 
+    @override
     def open(self) -> None:
         with self._reading("open"):
             super().open()
@@ -201,6 +202,7 @@ class PluginStorage(_Backend):
         dropped = self.wait_for("drop", lambda: self.original.drop(database_id))
         return dropped.addErrback(self._log_failure)
 
+    @override
     def close(self) -> None:
         # Nothing waits for ``tidy`` and ``abort``, so their work may still run in the thread.
         is_idle = threading.Event()
@@ -244,6 +246,7 @@ class PluginOplog(_Backend, proxyForInterface(IOplog)):  # type: ignore[misc]  #
         self._fatal = fatal
         self._is_closed = False
 
+    @override
     def close(self) -> None:
         self._is_closed = True
         super().close()
@@ -323,6 +326,7 @@ class TimedPluginOplog(PluginOplog):
         self._record_flush()
         self._progressed()
 
+    @override
     def _change(self, method: str, *arguments: object, refusals: _Errors = ()) -> Any:
         if method in ("cut", "replace"):
             # These move `durable` without a flush of the entries that have waited.

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.logger import ILogObserver, LogEvent, LogLevel
 from twisted.python.failure import Failure
@@ -41,6 +41,7 @@ class ServerLogHandler(logging.Handler):
         super().__init__()
         self._observer = observer
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         """Write a record to the server log. Skip records forwarded from Twisted's logger and the
         reports of uncaught exceptions, because the server log already has those."""

@@ -7,7 +7,7 @@ second.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, override
 
 from twisted.logger import Logger
 
@@ -49,6 +49,7 @@ class ReadyNotice(Timer):
         self._deadline = 0.0
         self._is_late = False
 
+    @override
     def startService(self) -> None:
         """Start polling. Call this when the node listens and the reactor runs."""
         self._deadline = self._clock.seconds() + JOIN_SECONDS

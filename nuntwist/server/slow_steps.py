@@ -19,7 +19,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from traceback import walk_stack
 from types import FrameType
-from typing import Final
+from typing import Final, override
 
 from twisted.application.service import Service
 from twisted.internet.interfaces import IDelayedCall
@@ -109,12 +109,14 @@ class SlowSteps(Service):
         self._logged: list[float] = []
         self._omitted = 0
 
+    @override
     def startService(self) -> None:
         """Begin to measure as soon as the reactor runs."""
         super().startService()
         gc.callbacks.append(self._time_collection)
         self._timer = self._clock.callLater(0.0, self._heartbeat, self._counters)
 
+    @override
     def stopService(self) -> None:
         """Stop measuring."""
         super().stopService()

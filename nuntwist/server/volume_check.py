@@ -2,6 +2,7 @@
 
 import os
 from dataclasses import dataclass
+from typing import override
 
 from nuntwist.server.service_parts import NodeSetup, ServicePart
 from nuntwist.storage.volumes import require_volume
@@ -17,6 +18,7 @@ class VolumeCheck(ServicePart):
 
     _accounts_directory: str = ""
 
+    @override
     def prepare(self, setup: NodeSetup) -> None:
         config = setup.resolved_config
         has_remote_snapshots = config.write_strategy != "disk"

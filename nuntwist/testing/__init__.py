@@ -19,7 +19,7 @@ import json
 import random
 from collections.abc import Callable, Sequence
 from queue import Empty, SimpleQueue
-from typing import Any
+from typing import Any, override
 
 from twisted.internet.defer import execute
 from twisted.internet.error import ConnectionDone
@@ -93,22 +93,27 @@ class MemoryTransport(StringTransport):
     def setTcpKeepAlive(self, enabled: bool) -> None:
         pass
 
+    @override
     def unregisterProducer(self) -> None:
         self.producer = None
 
+    @override
     def pauseProducing(self) -> None:
         """Stop delivering input. Repeated calls are harmless."""
         self.producerState = "paused"
 
+    @override
     def resumeProducing(self) -> None:
         """Deliver input again. Repeated calls are harmless."""
         if self.producerState != "stopped":
             self.producerState = "producing"
 
+    @override
     def loseConnection(self) -> None:
         super().loseConnection()
         self.lose()
 
+    @override
     def abortConnection(self) -> None:
         self.aborted = True
         super().abortConnection()

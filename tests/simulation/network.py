@@ -13,7 +13,7 @@ import random
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ConnectionDone, ConnectionLost, ConnectionRefusedError
@@ -61,13 +61,16 @@ class SimulatedTransport(MemoryTransport):
 
     # -- called by the protocol --------------------------------------------------------------
 
+    @override
     def write(self, data: bytes) -> None:
         if self.open and not self.disconnecting:
             self._network.send(self, data)
 
+    @override
     def writeSequence(self, iovec: Any) -> None:
         self.write(b"".join(iovec))
 
+    @override
     def resumeProducing(self) -> None:
         super().resumeProducing()
         if self._input:

@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, override
 
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import deferLater
@@ -79,10 +79,12 @@ class _ObservedOplog(FileOplog):
     _listener: Written | None = None
 
     @property
+    @override
     def written(self) -> Written | None:
         return self._listener if self.observer is None else self._tell_both
 
     @written.setter
+    @override
     def written(self, listener: Written | None) -> None:
         self._listener = listener
 

@@ -7,7 +7,7 @@ connection in each thread, which takes too much memory.
 from contextlib import suppress
 from queue import Empty, Full, LifoQueue
 from sqlite3 import Connection
-from typing import Any, Final
+from typing import Any, Final, override
 
 from django.db.backends.sqlite3 import base
 
@@ -19,6 +19,7 @@ _idle = LifoQueue[Connection](MAX_IDLE)
 class DatabaseWrapper(base.DatabaseWrapper):
     """One thread's access to the database. A process may use this backend for only one file."""
 
+    @override
     def get_new_connection(self, conn_params: Any) -> Any:
         """Return an idle connection, or else a new one."""
         try:

@@ -7,6 +7,7 @@ other functions, and does not keep the process from exiting.
 import threading
 import time
 from functools import partial
+from typing import override
 
 from twisted.python.failure import Failure
 
@@ -25,6 +26,7 @@ class Threads(Executor):
         self._scheduler = core.pipeline.scheduler
         self._counters = core.counters
 
+    @override
     def start(self, execution: Execution) -> None:
         """Start the thread of a task."""
         name = execution.task.name
@@ -33,6 +35,7 @@ class Threads(Executor):
         except RuntimeError:
             raise NotStarted("the system has no room for another thread") from None
 
+    @override
     def abandon(self, execution: Execution) -> None:
         """Count a thread that has outlived its run."""
         super().abandon(execution)

@@ -21,7 +21,7 @@ the node    ``pong``                              the application is loaded, and
 import pickle
 import traceback
 from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 
 from twisted.python.failure import Failure
 
@@ -90,6 +90,7 @@ class RemoteFailure(Failure):
         self.frames = [(*frame, (), ()) for frame in report.frames]
         self._text = report.traceback
 
+    @override
     def getTraceback(self, *args: Any, **options: Any) -> str:
         """Return the traceback as the application process has formatted it."""
         return self._text

@@ -6,7 +6,7 @@ import pickle
 import signal
 from collections.abc import Callable
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import Protocol
@@ -49,6 +49,7 @@ class _Channel(Protocol):
     def send(self, *message: object) -> None:
         self.transport.write(encode(*message))
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         buffer = self._buffer
         buffer += data
@@ -171,6 +172,7 @@ class AppProcess(ChildProcess):
         if has_changed:
             self._on_change()
 
+    @override
     def _on_silence(self) -> None:
         _logger.error(
             "the application process has not responded for {seconds:g} s, and is replaced; it"
@@ -189,6 +191,7 @@ class AppProcess(ChildProcess):
         names = {execution.task.name for execution in self.executions.values()}
         return ", ".join(sorted(names)) or "no job or route"
 
+    @override
     def _on_line(self, descriptor: int, line: str) -> None:
         parsed = parse_log_line(line) if descriptor == LOG_DESCRIPTOR else None
         if parsed is None:
@@ -199,12 +202,14 @@ class AppProcess(ChildProcess):
         logger, level, event = parsed
         logger.emit(level, "{log_message}", log_is_application=True, **event)
 
+    @override
     def _ask_to_exit(self) -> None:
         if self.has_loaded and not self.is_stuck:
             self._channel.send("exit")
         else:
             self._kill()
 
+    @override
     def processExited(self, reason: Failure) -> None:
         self.has_exited = True
         if self._group:
@@ -213,6 +218,7 @@ class AppProcess(ChildProcess):
             self._clock.callLater(PIPE_SECONDS, _reap_group, self._group)
         super().processExited(reason)
 
+    @override
     def _on_end(self, what: str) -> None:
         # Twisted may report the end during ``spawnProcess``, or before it reads the last results.
         self._clock.callLater(0.0, self._close, what)

@@ -4,7 +4,7 @@ A retired process takes runs until its replacement has loaded the application. S
 timeouts causes no pause, and never ends the runs of others.
 """
 
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IDelayedCall
@@ -81,10 +81,12 @@ class AppSupervisor(Executor):
         process = self._newest_usable()
         return process if process is not None and process.responds else None
 
+    @override
     def is_ready(self) -> bool:
         """Whether there is a process in which tasks can start."""
         return self._current() is not None
 
+    @override
     def start(self, execution: Execution) -> None:
         """Send a task to the current process, or start a process for one that must run alone."""
         if execution.runs_alone:
@@ -97,6 +99,7 @@ class AppSupervisor(Executor):
         else:
             raise NotStarted(NOT_RUNNING)
 
+    @override
     def abandon(self, execution: Execution) -> None:
         """Retire the process of a task, which is the only way to end the task's thread."""
         if execution is self._suspect:

@@ -5,7 +5,7 @@ NUN_ALLOWED_ORIGINS get the CORS headers that let them read a response.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, override
 from urllib.parse import unquote
 
 from msgspec import json
@@ -61,6 +61,7 @@ class RouteHandler(HttpHandler):
         self._origins = Origins(origins)
         self._hosts = Origins(hosts, local_only=bool(hosts))
 
+    @override
     def render(self, request: HttpRequest) -> int | None:
         endpoints = self._find(request.target)
         if not endpoints:
@@ -73,10 +74,12 @@ class RouteHandler(HttpHandler):
             return refuse_for_now(request, 429, FULL)
         return _serve_route(self._routes, endpoints, request, peer, self._origins)
 
+    @override
     def body_limit(self, method: bytes, target: bytes) -> int | None:
         endpoint = self._find(target).get(method.decode("latin-1"))
         return None if endpoint is None else endpoint.route.max_bytes
 
+    @override
     async def finish(self) -> None:
         await self._routes.drain()
 
@@ -98,6 +101,7 @@ class MisdirectedWrites(HttpHandler):
         self._routes = routes
         self._commands = registry.commands
 
+    @override
     def render(self, request: HttpRequest) -> int | None:
         if request.method in (b"GET", b"HEAD", b"OPTIONS") or is_rest_path(request.path):
             return None
@@ -231,6 +235,7 @@ class _Authentication(HttpExchange):
         if not self.is_over:
             self.finished()
 
+    @override
     def on_response(self, call: Call, result: Any) -> None:
         if not isinstance(result, Error):
             self._outcome = self._visitor()
@@ -248,6 +253,7 @@ class _Authentication(HttpExchange):
         except CommandError as error:
             return error.error
 
+    @override
     def respond(self) -> None:
         self.finished()
         channel: Any = self.request.channel

@@ -6,7 +6,7 @@ A request is parsed on demand, in the thread of its route. Werkzeug is imported 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property, lru_cache
-from typing import TYPE_CHECKING, Any, Final, get_type_hints
+from typing import TYPE_CHECKING, Any, Final, get_type_hints, override
 
 from msgspec import MsgspecError, json
 lazy from werkzeug.sansio.http import parse_cookie
@@ -35,6 +35,7 @@ _SET_BY_NODE: Final = ("connection", "content-length", "transfer-encoding", "upg
 class MissingField(Refused, KeyError):
     """A request lacks a header or a field. Unless the route catches this, the client gets 400."""
 
+    @override
     def __str__(self) -> str:
         return self.error.text
 
@@ -59,15 +60,18 @@ class Fields[Value](Mapping[str, Value]):
         """Return all values of a name, in their order."""
         return list(self._values.get(self._normalise(name), ()))
 
+    @override
     def __getitem__(self, name: str) -> Value:
         values = self._values.get(self._normalise(name))
         if values is None:
             raise MissingField(f"the {self._kind} {name} is missing")
         return values[0]
 
+    @override
     def __iter__(self) -> Iterator[str]:
         return iter(self._values)
 
+    @override
     def __len__(self) -> int:
         return len(self._values)
 

@@ -11,7 +11,7 @@ Each application has a :mod:`nuntwist.base.fair_limiter` for its routes, apart f
 import math
 from collections.abc import Mapping
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IDelayedCall
@@ -54,9 +54,11 @@ class _RouteLimiter(FairLimiter):
         self._executor = executor
         executor.observers.append(self.start_waiting)
 
+    @override
     def _is_paused(self) -> bool:
         return not self._executor.is_ready()
 
+    @override
     def _count_abandoned(self, address: str) -> int:
         return sum(execution.address == address for execution in self._executor.abandoned)
 
@@ -162,6 +164,7 @@ class Routes(FeaturePart):
         await wait_while(lambda: self.unfinished, self._clock, deadline)
         self.stop()
 
+    @override
     def stop(self) -> None:
         """Respond with 503 to all unfinished requests, and to all later ones."""
         self.is_stopping = True

@@ -17,7 +17,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from hashlib import sha256
-from typing import Final
+from typing import Final, override
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from twisted.internet.defer import CancelledError
@@ -187,6 +187,7 @@ class PublicFiles(HttpHandler):
         self._directory = directory
         self._queue = _DownloadQueue()
 
+    @override
     def render(self, request: HttpRequest) -> int | None:
         if request.method not in (b"GET", b"HEAD") or is_built_in(request.path):
             return None
@@ -369,14 +370,17 @@ class _Download(Download):
             forget_file_headers(request)
             respond_empty(request, 403 if isinstance(error, PermissionError) else 503)
 
+    @override
     def pauseProducing(self) -> None:
         super().pauseProducing()
         self._queue.discard(self)
 
+    @override
     def resumeProducing(self) -> None:
         super().resumeProducing()
         self._queue.add(self)
 
+    @override
     def stopProducing(self) -> None:
         super().stopProducing()
         self._is_stopped = True

@@ -11,7 +11,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, override
 
 from nuntwist.accounts import config as accounts_config
 from nuntwist.base.time_limit import STUCK_STATUS
@@ -107,6 +107,7 @@ class NodeProcess(_DevProcess):
             self.stop()
             raise CliError("The node did not start.")
 
+    @override
     def stop(self) -> None:
         """Stop the node if it runs, and kill it unless it exits in time."""
         super().stop()

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
 from secrets import token_hex
-from typing import Final
+from typing import Final, override
 
 from nuntwist.cli.classic_client import RemoteNode, batches, split_replies, word
 from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder, is_intact
@@ -57,6 +57,7 @@ class FileBackup(ExitStack):
         self.missing: list[Reference] = []
         self.failure = ""
 
+    @override
     def __enter__(self) -> FileBackup:
         if self._folder is not None:
             self.callback(self._node.drop, f"files-release {self._hold}")

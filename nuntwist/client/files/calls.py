@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
-from typing import Final, Unpack
+from typing import Final, Unpack, override
 
 from msgspec import Raw, json
 
@@ -106,6 +106,7 @@ class FileCalls(Caller):
 
         await self._driver.wait(start, None)
 
+    @override
     def _submit(self, request: PendingRequest) -> AbortCall:
         if self._uploads:
             for upload in tuple(self._uploads.values()):

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from functools import cached_property
 from http.server import BaseHTTPRequestHandler
 from socketserver import TCPServer
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, override
 
 lazy import jwt
 lazy from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -34,6 +34,7 @@ class _KeyHandler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(self.server.key_set)
 
+    @override
     def log_message(self, format: str, *arguments: object) -> None:
         """Keep requests out of the output of the tests."""
 

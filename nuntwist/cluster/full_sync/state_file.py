@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from itertools import chain
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, override
 from zlib import crc32
 
 from msgspec import json
@@ -92,6 +92,7 @@ class StagedState(StateLoader):
         self._unwritten = _first_line(json.encode(begin))
         self._file = files.create(NAME + NEW)
 
+    @override
     def feed(self, data: bytes) -> None:
         """Write the next bytes of the archive to the file, and load them.
 

@@ -19,7 +19,7 @@ the peer stops reading, the operating system closes the connection after the sil
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, override
 from typing import Protocol as Interface
 
 from twisted.internet.error import ConnectionDone, ConnectionLost
@@ -127,6 +127,7 @@ class PeerProtocol(Protocol):
 
     # -- the transport -----------------------------------------------------------------------
 
+    @override
     def connectionMade(self) -> None:
         # The TCP user timeout also ends a connection whose peer does not read. It must not be
         # shorter than the silence timeout, or a busy peer would look like a dead one.
@@ -137,6 +138,7 @@ class PeerProtocol(Protocol):
         if self.connecting:
             self.transport.write(self.handshake.opening)
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         if self._has_ended:
             return
@@ -146,6 +148,7 @@ class PeerProtocol(Protocol):
         if data and self.peer is not None:
             self._read_messages(data)
 
+    @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._has_ended = True
         self._clear_timer()

@@ -5,7 +5,7 @@ primary.
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, override
 
 from twisted.internet.defer import Deferred
 
@@ -39,6 +39,7 @@ class SharedLogStatus(ReplicaSetStatus):
         trouble = member.log_error() or self._engine_trouble()
         return self._view(set_id, bool(set_id), trouble, [mine, *others])
 
+    @override
     def warnings(self) -> Sequence[str]:
         slow_commits = self.member.slow_commits
         # A follower makes no commits, so it relies on its primary.
@@ -72,6 +73,7 @@ class SharedLogStatus(ReplicaSetStatus):
             plugins=status.plugins,
         )
 
+    @override
     def _why_not_following(self) -> str | None:
         member = self.member
         peers = self.member.peers
@@ -83,6 +85,7 @@ class SharedLogStatus(ReplicaSetStatus):
             return self._engine_trouble() or "this node is behind the engine"
         return None
 
+    @override
     def why_unavailable(self) -> UnavailableReason | None:
         member = self.member
         reason = self.not_serving()

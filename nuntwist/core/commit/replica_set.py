@@ -6,7 +6,7 @@ implements both.
 """
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Protocol, override
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred
@@ -32,6 +32,7 @@ class UnavailableReason(Struct, frozen=True, array_like=True):
     is_ready: bool = False
     is_stalled: bool = False
 
+    @override
     def __str__(self) -> str:
         return f"{self.reason}: {self.detail}" if self.detail else self.reason
 

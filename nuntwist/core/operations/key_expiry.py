@@ -8,7 +8,7 @@ thousands of keys may expire at once.
 import heapq
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.interfaces import IDelayedCall
 
@@ -58,6 +58,7 @@ class Expiry(NodePart):
     def __post_init__(self) -> None:
         self._entry_listeners.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
 
+    @override
     def become_primary(self) -> None:
         """Rebuild the heap of expiry times; called when this node becomes the primary."""
         self._heap = [
@@ -69,6 +70,7 @@ class Expiry(NodePart):
         heapq.heapify(self._heap)
         self._wait()
 
+    @override
     def stop(self) -> None:
         """Stop expiring keys; the next primary takes over."""
         self._has_stopped = True

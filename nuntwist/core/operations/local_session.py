@@ -7,7 +7,7 @@ the log entries that it depends on.
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.defer import Deferred
 
@@ -154,6 +154,7 @@ class NodeSession(LocalSession):
         self.pipeline.scheduler.enqueue(self.session)
         return self.unanswered[-1]
 
+    @override
     def on_response(self, call: Call, result: Any) -> None:
         if self.unanswered:
             done = self.unanswered.popleft()
@@ -162,10 +163,12 @@ class NodeSession(LocalSession):
             else:
                 self._report(done.callback, result)
 
+    @override
     def notified(self, data: bytes) -> None:
         for message in data.split(b"\0")[:-1]:
             self._report(self._heard, message)
 
+    @override
     def end(self) -> None:
         if not self.session.status.closed:
             super().end()

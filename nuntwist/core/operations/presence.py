@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
 from itertools import chain, islice
-from typing import Final
+from typing import Final, override
 
 from twisted.internet.interfaces import IDelayedCall
 
@@ -144,10 +144,12 @@ class Presence(NodePart):
         self._pipeline.state.entry_listeners.of_keys.append((LIFETIME_PREFIX, self._on_lifetime))
         self._pipeline.state.entry_listeners.of_epochs.append(self._await_absent_owners)
 
+    @override
     def start(self) -> None:
         self._await_absent_owners()
         self._watch_all_owners()
 
+    @override
     def become_primary(self) -> None:
         self._elected_at = self._pipeline.scheduler.seconds()
         self._elected_index = self._pipeline.journal.index
@@ -209,6 +211,7 @@ class Presence(NodePart):
         else:
             send_notice(session, RenewalNeeded(), entry[INDEX])
 
+    @override
     def stop(self) -> None:
         """Stop the periodic check. If this node stays down, the primary removes the ephemeral keys
         of its sessions."""

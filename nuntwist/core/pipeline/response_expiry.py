@@ -13,7 +13,7 @@ So a wall clock that jumps ahead drops responses early, but lets no write run tw
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice, takewhile
-from typing import Final
+from typing import Final, override
 
 from msgspec import Raw, json
 from twisted.internet.interfaces import IDelayedCall
@@ -55,6 +55,7 @@ class ResponseExpiry(NodePart):
     def __post_init__(self) -> None:
         self._state.entry_listeners.of_keys.append((RESPONSES_PREFIX, self._on_saved))
 
+    @override
     def become_primary(self) -> None:
         """Schedule a check for expired responses, if any responses are saved for retries. Called
         when this node becomes the primary."""
@@ -65,6 +66,7 @@ class ResponseExpiry(NodePart):
         if any(database.response_sizes for database in self._catalogue.by_id.values()):
             self._schedule()
 
+    @override
     def stop(self) -> None:
         """Stop dropping responses; the next primary takes over."""
         self._has_stopped = True

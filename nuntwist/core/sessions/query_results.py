@@ -11,7 +11,7 @@ results.
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -135,6 +135,7 @@ class ResultTopic(LiveTopic):
         self.scope = scope
         self.window = ResultWindow(result.function + b"()")
 
+    @override
     def indexes(self) -> Iterable[SortedIndex]:
         return self.result.indexes
 

@@ -16,7 +16,7 @@ followers, which are the sessions of a topic, or the topics of a group.
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, override
 
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.model.key_index import SortedIndex
@@ -164,6 +164,7 @@ class Topic(ChangeSource):
             self._is_settled = False
             self.floor = sequence - 1
 
+    @override
     def passed(self, sequence: int) -> None:
         self._is_settled = self.last <= sequence
         self.floor = max(self.floor, sequence)
@@ -189,6 +190,7 @@ class KeyTopic(Topic):
                 return
             yield entry
 
+    @override
     def passed(self, sequence: int) -> None:
         super().passed(sequence)
         if self.last <= sequence:
@@ -255,6 +257,7 @@ class WindowTopic(LiveTopic):
         self.group = group
         self.matched = group.last
 
+    @override
     def match(self) -> bool:
         """Examine the new writes; return whether the query's result may be out of date."""
         group = self.group
@@ -268,6 +271,7 @@ class WindowTopic(LiveTopic):
                 group.tracker.announce(self)
         return window.is_stale
 
+    @override
     def refresh(self) -> int:
         """Apply to the query's result the writes that :meth:`match` has just found."""
         sequence = self.group.tracker.sequence
@@ -275,6 +279,7 @@ class WindowTopic(LiveTopic):
             self.mark(sequence)
         return self.window.growth()
 
+    @override
     def indexes(self) -> Iterable[SortedIndex]:
         return (self.group.sorted_index,)
 
@@ -345,6 +350,7 @@ class WindowGroup(ChangeSource):
             found.sort()
         return found
 
+    @override
     def passed(self, sequence: int) -> None:
         self._items = {item: number for item, number in self._items.items() if number > sequence}
         self._sorted.clear()

@@ -4,6 +4,8 @@ A failed round is retried after a short delay. While the log is full and refuses
 always due.
 """
 
+from typing import override
+
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -39,6 +41,7 @@ class Schedule(Timer):
         self._has_failed = False
         self._next = clock.seconds() + (0.0 if now else every)
 
+    @override
     def stopService(self) -> Deferred[None]:
         """Stop the timer.
 

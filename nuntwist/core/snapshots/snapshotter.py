@@ -22,7 +22,7 @@ previous snapshot and the log still hold all data.
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 
 from twisted.internet.defer import Deferred, DeferredList, DeferredLock, fail, succeed
 from twisted.logger import Logger
@@ -259,11 +259,13 @@ class Snapshotter(NodePart):
             # A round saves the replacement before it removes this snapshot.
             self.make_due()
 
+    @override
     def start(self) -> None:
         """Show in the bucket that this node is running."""
         if self.bucket is not None:
             self.bucket.start_heartbeat()
 
+    @override
     def stop(self) -> None:
         """Abandon snapshots that wait for their writes to be committed."""
         self._commit_timeout = 0.0

@@ -12,7 +12,7 @@ give the same bytes, so no stale or forbidden value can leave through the cache.
 from collections import OrderedDict
 from collections.abc import Hashable, Mapping
 from types import MappingProxyType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 from zlib import crc32
 
 from twisted.internet.interfaces import IDelayedCall
@@ -211,6 +211,7 @@ class ChunkCache(NodePart):
         if self._timer is None:
             self._timer = self._clock.callLater(KEEP_SECONDS, self._clear)
 
+    @override
     def stop(self) -> None:
         """Cancel the timer, and empty the cache."""
         cancel_timer(self._timer)

@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 
 from sortedcontainers import SortedDict
 from twisted.internet.defer import Deferred
@@ -227,6 +227,7 @@ class IndexCache(NodePart):
             raise self._oversized_error(cached.index, names_key=has_own_rights)
         return Selection(query, cached.index, shown)
 
+    @override
     def stop(self) -> None:
         """Stop the periodic eviction of unused indexes."""
         cancel_timer(self._timer)

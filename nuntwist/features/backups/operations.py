@@ -6,7 +6,7 @@ A backup runs on the node that has begun it. A restore runs on the primary, like
 import binascii
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, override
 
 from msgspec import json
 from twisted.internet.defer import Deferred
@@ -40,6 +40,7 @@ class Archives(FeaturePart):
     restores: Transfers[Restore]
     begin_restore: Callable[[bytes, list[bytes]], Restore]
 
+    @override
     def stop(self) -> None:
         """Abort all transfers; called when the node shuts down."""
         self.backups.drop_all()

@@ -9,7 +9,7 @@ may store what a visitor has sent.
 import hmac
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, override
 
 from msgspec import MsgspecError, Struct, json, structs
 
@@ -74,6 +74,7 @@ class Attachments(PlanHooks):
 
     _state: StateMachine
 
+    @override
     def rewrite(
         self, author: Author, database: StoredDatabase, writes: Sequence[Write]
     ) -> Sequence[Write]:
@@ -81,6 +82,7 @@ class Attachments(PlanHooks):
             return writes
         return [_resolve_upload(author, database, write) for write in writes]
 
+    @override
     def attach(
         self,
         author: Author,
@@ -98,13 +100,16 @@ class Attachments(PlanHooks):
             value = merge_upload(rule, to_json(held), given_text(write))
         return value, _attachment_of(author, database, plan, write, held, value, now)
 
+    @override
     def refuse_conflict(self, plan: WritePlan) -> Error | None:
         return _NO_ARBITRATION if plan.files else None
 
+    @override
     def check_together(self, database: StoredDatabase, plan: WritePlan) -> None:
         if database.files.records:
             _check_moves(database, plan)
 
+    @override
     def store_records(self, database: StoredDatabase, plan: WritePlan) -> None:
         for file_id, record in plan.files:
             self._state.change(database, SET, record_key(file_id), record.encode())

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final
+from typing import Final, override
 
 from msgspec import structs
 from twisted.internet.defer import Deferred, DeferredLock
@@ -103,15 +103,18 @@ class Sweeper(FeaturePart):
         self._started_ms = int(self._clock.wall() * 1000)
         self._pipeline.state.entry_listeners.of_keys.append((FILE_PREFIX, self._on_record))
 
+    @override
     def start(self) -> None:
         Deferred.fromCoroutine(self._warn_of_missing())
 
+    @override
     def become_primary(self) -> None:
         """Begin to sweep, unless this deployment has never had a file."""
         databases = self._catalogue.by_name.values()
         if self.ownership.has_id or any(database.files.records for database in databases):
             self._schedule(0.0)
 
+    @override
     def step_down(self) -> None:
         """Pass the deployment id to a successor that was seeded from a copy since the last
         sweep."""
@@ -122,11 +125,13 @@ class Sweeper(FeaturePart):
         if self.ownership.has_id and self._node_state.accepts_writes:
             self.ownership.log_id()
 
+    @override
     def stop(self) -> None:
         """End the sweep at its next step."""
         self._has_stopped = True
         cancel_timer(self._timer)
 
+    @override
     def warnings(self) -> list[str]:
         """Say why unused files are still in the store."""
         reason = self._sweep_failure or self._deletion_failure

@@ -5,7 +5,7 @@ A call handles one chunk that is in memory, so no thread ever waits for a client
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -68,10 +68,12 @@ class FileTransfers(FeaturePart):
         self._upload_failures = FailureStreak(clock)
 
     @property
+    @override
     def has_stopped_storing(self) -> bool:
         """Whether uploads fail for a reason that needs an operator."""
         return self._recent_failures().is_confirmed
 
+    @override
     def warnings(self) -> list[str]:
         """Say why the store has failed the latest upload."""
         reason = self._recent_failures().reason
@@ -85,6 +87,7 @@ class FileTransfers(FeaturePart):
         """Store no more chunks, because this node's store must not be used."""
         self._refusal = reason
 
+    @override
     def stop(self) -> None:
         self._limiter.stop(CommandError(NOT_RUNNING))
 

@@ -3,7 +3,7 @@ on its stored jobs."""
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import Final, override
 
 from prometheus_client.core import Metric
 from twisted.logger import Logger
@@ -62,6 +62,7 @@ class JobOversight(FeaturePart):
         self._copied_until = index
         self._has_moved = has_moved
 
+    @override
     def become_primary(self) -> None:
         """Hold restored and copied jobs, and report those that cannot run. No part may write before
         this."""
@@ -156,6 +157,7 @@ class JobOversight(FeaturePart):
                 jobs=counted(mismatches.total(), "job"),
             )
 
+    @override
     def warnings(self) -> list[str]:
         held_jobs = self._catalogue.count_held_jobs()
         if not held_jobs:
@@ -167,6 +169,7 @@ class JobOversight(FeaturePart):
             warning += "; if the data directory was moved, run nun-db declare moved on the primary"
         return [warning]
 
+    @override
     def metrics(self) -> list[Metric]:
         return job_metrics(self.summaries())
 

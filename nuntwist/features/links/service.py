@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import chain, islice
-from typing import Final
+from typing import Final, override
 
 from prometheus_client.core import Metric
 from twisted.internet.defer import Deferred
@@ -114,11 +114,13 @@ class Links(FeaturePart):
         self._suspended = suspended and f"links are suspended: {suspended}"
         self._original_sites = original_sites
 
+    @override
     def become_primary(self) -> None:
         """Start the links. Call this when the node becomes primary, before it logs anything."""
         self.parts.sites.become_primary()
         self.review()
 
+    @override
     def stop(self) -> None:
         """Close all links, because the node is shutting down."""
         self._has_stopped = True
@@ -443,6 +445,7 @@ class Links(FeaturePart):
             links=reports,
         )
 
+    @override
     def metrics(self) -> Iterable[Metric]:
         return link_metrics(self.reports())
 

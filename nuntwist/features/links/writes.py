@@ -1,7 +1,7 @@
 """Gives each local write of a linked database its dot, and updates the record of its key."""
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, override
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
@@ -28,6 +28,7 @@ class LinkedWrites(ChangeHooks):
     _sites: Sites
     _clock: IClock
 
+    @override
     def extra_memory(self, database: StoredDatabase, change: PlannedChange) -> int:
         """The first increment of a key creates the record of a counter, which stays for 30 days
         after the key is removed. Ephemeral keys get no such record."""
@@ -39,6 +40,7 @@ class LinkedWrites(ChangeHooks):
         is_counter = any(entry.kind is CrdtKind.TOTAL for entry in entries)
         return 0 if is_counter else COUNTER_MEMORY + len(change.key)
 
+    @override
     def apply(self, database: StoredDatabase, change: PlannedChange, store: Store) -> None:
         is_local = database.links is None or change.key[:1] == b"$"
         site = None if is_local else self._sites.of(database)
@@ -53,12 +55,14 @@ class LinkedWrites(ChangeHooks):
         is_response = change.write is not None and change.write.source == "arbiter"
         site.after_write(store(database, change), record, by, is_response)
 
+    @override
     def recount(self, database: StoredDatabase, key: bytes, value: bytes) -> bool:
         site = self._sites.of(database)
         if site is not None:
             site.recount(key, value)
         return site is not None
 
+    @override
     def expire(self, database: StoredDatabase, key: bytes, expires_ms: int) -> bool:
         """A key with a record may also hold concurrent writes of other sites, which must stay."""
         has_record = database.value(RECORD_PREFIX + key) is not None

@@ -10,7 +10,7 @@ listener has handled.
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, override
 
 from msgspec import json
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -100,10 +100,12 @@ class ListenerRunner(FeaturePart):
     _delay: float = 0.0
     _not_before: float = 0.0
 
+    @override
     def start(self) -> None:
         """Start the listener as soon as it may run on this node."""
         self._timer = self.scheduler.call_later(0.0, self._check)
 
+    @override
     def stop(self) -> None:
         """Stop listening, and cancel the Deferred that the listener is waiting for."""
         cancel_timer(self._timer)

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import lru_cache
-from typing import Final
+from typing import Final, override
 
 from msgspec import Struct
 
@@ -143,18 +143,22 @@ class ListPolicy(Policy):
     admin: bool = False
     _permissions: Permissions | None = field(default=None, compare=False)
 
+    @override
     def allows(self, action: Action, key: bytes) -> bool:
         if key[:2] == b"$$":
             return self.admin
         listed = self._permissions
         return listed is None or listed.allow(action, key)
 
+    @override
     def allows_any(self, *actions: Action) -> bool:
         return self._permissions is None or any(map(self._permissions.names, actions))
 
+    @override
     def shows(self, key: bytes, is_named: bool) -> bool:
         return self.allows(_READ, key) and (is_named or self.allows(_LIST, key))
 
+    @override
     def ranges(self, action: Action, pattern: bytes) -> tuple[Ranges, bool]:
         within = matched_by(pattern)
         if pattern[:2] == b"$$":
@@ -162,6 +166,7 @@ class ListPolicy(Policy):
         listed = self._permissions
         return (within, True) if listed is None else listed.ranges(action, within)
 
+    @override
     def shown_ranges(self, pattern: bytes) -> tuple[Ranges, bool]:
         if not pattern.endswith(b"*"):
             return matched_by(pattern) if self.allows(_READ, pattern) else (), True
@@ -171,6 +176,7 @@ class ListPolicy(Policy):
         listed, is_listed_exactly = self._permissions.ranges(_LIST, readable)
         return listed, is_exact and is_listed_exactly
 
+    @override
     def check(self, action: Action, key: bytes) -> None:
         if not (self._reaches(key) if action is _LIST else self.allows(action, key)):
             raise CommandError(SECURE_KEY if key[:2] == b"$$" else DENIED)

@@ -14,7 +14,7 @@ slices.
 """
 
 from collections.abc import Callable, Collection, Iterator
-from typing import Final, Protocol
+from typing import Final, Protocol, override
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.errors import CommandError, ErrorKind
@@ -123,6 +123,7 @@ class ArrayIndex(FieldIndex):
         # The items of long values, so that a removal need not parse the JSON again.
         self._items_of_long: dict[bytes, list[bytes]] = {}
 
+    @override
     def _items_of_value(self, key: bytes, value: object) -> list[bytes]:
         items = items_of(key, value, self._paths)
         if items is None:
@@ -157,6 +158,7 @@ class ArrayIndex(FieldIndex):
             return self._items_of_long.pop(key)
         return self._items_of(entry) or []
 
+    @override
     def _update(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         was_complete = self.is_complete
         had_oversized = bool(self.oversized)
@@ -180,6 +182,7 @@ class ArrayIndex(FieldIndex):
             self._notify(item, old, new)
         return len(items)
 
+    @override
     def build(self, weight: int = 1) -> Iterator[int]:
         yield from super().build(weight)
         for _ in self.apply_backlog():
@@ -199,6 +202,7 @@ class ArrayIndex(FieldIndex):
                 work += self._apply(old, None if text is None else entry)
         self.is_complete = True
 
+    @override
     def _read(self, keys: list[bytes]) -> tuple[list[bytes], int]:
         items: list[bytes] = []
         cost = 0
@@ -214,6 +218,7 @@ class ArrayIndex(FieldIndex):
                 break
         return items, cost
 
+    @override
     def close(self) -> Iterator[None]:
         self._items_of_long.clear()
         return super().close()

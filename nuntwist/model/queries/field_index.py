@@ -24,7 +24,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from itertools import accumulate
-from typing import Any, Final
+from typing import Any, Final, override
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
 from nuntwist.model.database import StoredDatabase, is_secret
@@ -173,9 +173,11 @@ class FieldIndex(SortedIndex):
         self.size = empty_size(ranges, paths)
         self.keys.follow(prefix, self)
 
+    @override
     def key_of(self, item: bytes) -> bytes:
         return item[self._skip_sort_keys(item).end() :]
 
+    @override
     def items_for(self, key: bytes, value: bytes) -> list[bytes]:
         if not self._covers(key):
             return []

@@ -7,6 +7,7 @@ with one search.
 
 from collections.abc import Iterator
 from itertools import chain, islice, pairwise
+from typing import override
 
 from sortedcontainers import SortedList
 
@@ -52,14 +53,17 @@ class IndexOverlay(SortedIndex):
             else:
                 self._run_bounds.add(bound)
 
+    @override
     def key_of(self, item: bytes) -> bytes:
         return self._stored.key_of(item)
 
+    @override
     def count(self, ranges: Ranges) -> int:
         place = self._hidden.bisect_left
         hidden = sum(place(high) - place(low) for low, high in ranges)
         return self._stored.count(ranges) - hidden + super().count(ranges)
 
+    @override
     def scan(self, ranges: Ranges, limit: int, reverse: bool = False) -> list[bytes]:
         items: list[bytes] = []
         for gap in self._between_runs(ranges, reverse):

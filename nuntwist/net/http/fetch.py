@@ -5,7 +5,7 @@ only the headers. This module bounds all four. Certificates are verified against
 """
 
 import zlib
-from typing import Any, Final
+from typing import Any, Final, override
 from urllib.parse import urljoin, urlsplit
 
 from treq import content
@@ -41,6 +41,7 @@ class _Connections(HTTPConnectionPool):
         self.received = 0
         self._transports: list[Any] = []
 
+    @override
     def getConnection(self, key: Any, endpoint: Any) -> Any:
         return super().getConnection(key, endpoint).addCallback(self._limit)
 
@@ -68,6 +69,7 @@ class _Connections(HTTPConnectionPool):
 class _RawAgent(Agent):
     """Hides Content-Encoding from treq, which would decompress the body without a size limit."""
 
+    @override
     def request(
         self, method: bytes, uri: bytes, headers: Any = None, bodyProducer: Any = None
     ) -> Any:

@@ -7,7 +7,7 @@ application layer precede REST; see :mod:`nuntwist.net.http.handlers`.
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
@@ -77,6 +77,7 @@ class HttpResource(Resource):
     def _description(self) -> bytes:
         return describe(self._pipeline.dispatcher.registry.methods)
 
+    @override
     def render(self, request: Any) -> Any:
         method = request.method
         path = request.path

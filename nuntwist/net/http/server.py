@@ -18,7 +18,7 @@ When the node stops, idle connections are closed at once, and the others after t
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property, partial
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
@@ -94,6 +94,7 @@ class HttpConnection(HTTPChannel):
     """The status line and headers of a response, held until the first part of its body is written.
     """
 
+    @override
     def connectionMade(self) -> None:
         self._policy = self.site.policy
         self.site.connections[self] = None
@@ -132,6 +133,7 @@ class HttpConnection(HTTPChannel):
         target: bytes = self._path
         return target
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         if self.is_closing:
             return
@@ -378,6 +380,7 @@ class HttpConnection(HTTPChannel):
             self._parse()
             self.count_input()
 
+    @override
     def pauseProducing(self) -> None:
         """The send buffer is full: count it towards the limit of unread output."""
         if not self._is_output_full:
@@ -385,6 +388,7 @@ class HttpConnection(HTTPChannel):
         self._is_output_full = True
         super().pauseProducing()
 
+    @override
     def resumeProducing(self) -> None:
         """The send buffer has drained: resume parsing requests."""
         self._policy.output_memory.set_size(self, 0)
@@ -405,6 +409,7 @@ class HttpConnection(HTTPChannel):
         if self._slot is not None:
             self._slot.set_idle(None)
 
+    @override
     def writeHeaders(self, version: bytes, code: bytes, reason: bytes, headers: Any) -> None:
         """Hold back the status line and headers until the next ``write``, so that a short response
         takes only one system call."""
@@ -416,6 +421,7 @@ class HttpConnection(HTTPChannel):
         ]
         self._head = b"\r\n".join(lines) + b"\r\n\r\n"
 
+    @override
     def write(self, data: bytes) -> None:
         if self._head:
             data = self._head + data
@@ -423,11 +429,13 @@ class HttpConnection(HTTPChannel):
         if data:
             self.transport.write(data)
 
+    @override
     def writeSequence(self, iovec: Iterable[bytes]) -> None:
         """Join the parts of a chunk, because a transport's ``write`` sends immediately and its
         ``writeSequence`` does not."""
         self.write(b"".join(iovec))
 
+    @override
     def headerReceived(self, line: bytes) -> bool:
         if line.find(b":") > heads.MAX_HEADER_NAME:
             self.refuse(*HEAD_TOO_LARGE, advice=heads.FIXED_HEAD_LIMIT)
@@ -440,9 +448,11 @@ class HttpConnection(HTTPChannel):
             return False
         return received
 
+    @override
     def lineLengthExceeded(self, line: bytes) -> None:
         self.refuse(*HEAD_TOO_LARGE, advice=heads.FIXED_HEAD_LIMIT)
 
+    @override
     def _respondToBadRequestAndDisconnect(self) -> None:
         """Reject a malformed request with an explanation; Twisted's own 400 response has none."""
         too_large = self._receivedHeaderSize > self.totalHeadersSize
@@ -477,6 +487,7 @@ class HttpConnection(HTTPChannel):
         self.transport.unregisterProducer()
         self._policy.closing.close(self.transport)
 
+    @override
     def allHeadersReceived(self) -> None:
         if heads.has_too_many_parameters(self._path):
             self.refuse(*HEAD_TOO_LARGE, advice=heads.FIXED_HEAD_LIMIT)
@@ -493,6 +504,7 @@ class HttpConnection(HTTPChannel):
         self._policy.commands.start(self)
         super().allHeadersReceived()
 
+    @override
     def allContentReceived(self) -> None:
         """Cancel the timeout: the request is complete, and its commands have no time limit."""
         self._policy.forget(self)
@@ -502,6 +514,7 @@ class HttpConnection(HTTPChannel):
         self._is_responding = True
         super().allContentReceived()
 
+    @override
     def requestDone(self, request: Request) -> None:
         """Finish a request. Move any pipelined input from Twisted's buffers back to ``_input``,
         because Twisted would parse all of it at once, without yielding to other clients."""
@@ -560,6 +573,7 @@ class HttpConnection(HTTPChannel):
         if not self._is_responding:
             self.refuse(*STOPPING)
 
+    @override
     def loseConnection(self) -> None:
         self.is_closing = True
         self._input = b""
@@ -571,6 +585,7 @@ class HttpConnection(HTTPChannel):
         self.is_closing = True
         self.transport.abortConnection()
 
+    @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.is_closing = True
         self.site.connections.pop(self, None)
@@ -654,5 +669,6 @@ class HttpSite(Site):
                 return refusal
         return None
 
+    @override
     def log(self, request: Any) -> None:
         """Write no access log; important events are logged where they happen."""

@@ -4,6 +4,7 @@ import os
 import shlex
 from dataclasses import dataclass
 from pathlib import Path
+from typing import override
 
 from nuntwist.accounts.config import SQLITE_FILE
 from nuntwist.base.log_entry import INDEX
@@ -25,6 +26,7 @@ class AccountsCheck(ServicePart):
     _service: DatabaseService
     _directory: str
 
+    @override
     def opened(self) -> None:
         if not self._directory or not self._has_inherited_users():
             return

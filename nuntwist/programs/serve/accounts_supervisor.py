@@ -10,7 +10,7 @@ import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, succeed
@@ -82,6 +82,7 @@ class AccountsService(Service):
         """Whether a process accepts requests."""
         return self._process is not None and self._process.is_responsive
 
+    @override
     def startService(self) -> None:
         """Start the server; raise StartError if restored accounts cannot be moved into place."""
         if self._restored is not None and _has_files(self._restored):
@@ -91,6 +92,7 @@ class AccountsService(Service):
         self._reactor.callWhenRunning(self._check)
         self._timer.startService()
 
+    @override
     def stopService(self) -> Deferred[None]:
         """Stop the server; fires when it has exited."""
         super().stopService()
@@ -162,6 +164,7 @@ class _StateChannel(Protocol):
     def __init__(self, on_state: Callable[[bytes], None]) -> None:
         self._on_state = on_state
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         self._on_state(data[-1:])
 
@@ -207,14 +210,17 @@ class _AccountsProcess(ChildProcess):
             self._has_started = True
             self._report_ready()
 
+    @override
     def _on_line(self, descriptor: int, line: str) -> None:
         level = LogLevel.info if descriptor == 1 else LogLevel.warn
         _logger.emit(level, "{line}", line=line, log_kind=line)
 
+    @override
     def _on_silence(self) -> None:
         what = f"responded for {FROZEN_SECONDS:g} s" if self._has_started else "started in time"
         _logger.error("the accounts server has not {what}, and is killed", what=what)
         self._kill()
 
+    @override
     def _on_end(self, what: str) -> None:
         self._report_end(what)

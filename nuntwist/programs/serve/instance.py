@@ -15,7 +15,7 @@ import sys
 import time
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -111,13 +111,16 @@ class AcceptedLosses(ServicePart):
     _postgres: InstanceEngine
     _accepted: int
 
+    @override
     def prepare(self, setup: NodeSetup) -> None:
         set_aside_lost_writes(self._service.config, self._accepted)
 
+    @override
     def opened(self) -> None:
         record_accepted_losses(self._service.config, self._accepted)
         self._service.add_child(Timer(self._service.clock, CHECK_SECONDS, self._check))
 
+    @override
     def open_failed(self, error: Exception) -> None:
         if isinstance(error, OSError):
             directory = self._service.config.dbs_dir
@@ -140,14 +143,17 @@ class FirstRules(ServicePart):
     _rules_text: str
     _first_rules_index: int = 0
 
+    @override
     def opened(self) -> None:
         self._has_database: Deferred[None] = Deferred()
         self._start_timer = Timer(self._service.clock, START_CHECK_SECONDS, self._continue_start)
         self._service.add_child(self._start_timer)
 
+    @override
     async def become_ready(self) -> None:
         await self._has_database
 
+    @override
     def why_not_ready(self) -> str | None:
         if self._has_database.called:
             return None
@@ -205,6 +211,7 @@ class InstanceWarnings(ServicePart):
     _checks_without_primary: int = 0
     _has_warned_of_app_data: bool = False
 
+    @override
     def opened(self) -> None:
         for check in (self._warn_of_unreachable_primary, self._warn_of_app_data):
             self._service.add_child(Timer(self._service.clock, CHECK_SECONDS, check))

@@ -6,6 +6,7 @@ PostgreSQL, so the address from which each does so is very likely on a network t
 
 import socket
 from dataclasses import dataclass
+from typing import override
 
 from nuntwist.base.addresses import host_and_port, ip_address, join_address
 from nuntwist.config import NodeConfig
@@ -27,6 +28,7 @@ class PeerPort(ServicePart):
     _service: DatabaseService
     _socket: socket.socket | None
 
+    @override
     def opened(self) -> None:
         service = self._service
         if self._socket is None or service.replicas.accept_peer is None:

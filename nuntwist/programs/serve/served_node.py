@@ -6,7 +6,7 @@ import socket
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, override
 
 from nuntwist.app.layer import ApplicationPart, RulesDeployment
 from nuntwist.base.lifecycle import Timer
@@ -83,6 +83,7 @@ class AccountsPart(ServicePart):
     _plan: ServePlan
     _listener: socket.socket
 
+    @override
     def start(self) -> None:
         service = self._service
         self._is_instance = bool(service.config.oplog_url)
@@ -101,16 +102,19 @@ class AccountsPart(ServicePart):
         # neither migrate the accounts nor create new ones.
         return not self._is_instance or self._service.node.core.replica_set.not_serving() is None
 
+    @override
     async def become_ready(self) -> None:
         has_started = await self._accounts.first_start
         if self._plan.is_first and self._service.running and not has_started:
             await self._service.abort("The accounts server did not start.")
 
+    @override
     def why_not_ready(self) -> str | None:
         if self._is_instance and not self._accounts.is_ready:
             return "the accounts server is not running"
         return None if self._accounts.first_start.called else "the accounts server is starting"
 
+    @override
     async def clients_gone(self) -> None:
         await self._accounts.stopService()
 
@@ -122,12 +126,14 @@ class RestoreWatch(ServicePart):
     _service: DatabaseService
     _signals: SignalHandlers
 
+    @override
     def opened(self) -> None:
         self._request = RestoreRequest(self._service.config.dbs_dir)
         # The node must start on a full disk too.
         with suppress(OSError):
             self._request.root.mkdir(mode=0o700, exist_ok=True)
 
+    @override
     def ready(self) -> None:
         # The restart loop starts a node again only if it has been ready.
         shutil.rmtree(self._request.finished, ignore_errors=True)

@@ -11,7 +11,7 @@ A row in ``nuntwist_losses`` marks a loss of acknowledged writes, until an opera
 import os
 import socket
 import time
-from typing import Any, Final, Self
+from typing import Any, Final, Self, override
 
 import psycopg
 
@@ -58,6 +58,7 @@ class StoredSet:
             raise ConfigError(f"NUN_SET_NAME is invalid: {error}.") from None
         return cls(os.environ["NUN_OPLOG"], name)
 
+    @override
     def __str__(self) -> str:
         return f"the replica set {self._name}"
 

@@ -7,7 +7,7 @@ import pickle
 import socket
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import ProcessExitedAlready
@@ -135,6 +135,7 @@ class ChildProcess(ProcessProtocol):
         with contextlib.suppress(ProcessExitedAlready):
             self.transport.signalProcess("KILL")
 
+    @override
     def childDataReceived(self, childFD: int, data: bytes) -> None:
         lines = (self._partial_lines.pop(childFD, b"") + data).split(b"\n")
         if len(lines[-1]) < MAX_LINE:
@@ -142,14 +143,17 @@ class ChildProcess(ProcessProtocol):
         for line in lines:
             self._on_line(childFD, line.decode(errors="replace"))
 
+    @override
     def childConnectionLost(self, childFD: int) -> None:
         if self._partial_lines.get(childFD):
             self.childDataReceived(childFD, b"\n")
 
+    @override
     def processExited(self, reason: Failure) -> None:
         for descriptor in self.transport.pipes:
             self._clock.callLater(PIPE_SECONDS, self.transport.closeChildFD, descriptor)
 
+    @override
     def processEnded(self, reason: Failure) -> None:
         self.is_running = False
         self._watchdog.stop()

@@ -12,7 +12,7 @@ import os
 import tempfile
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 from twisted.application.service import Service
 from twisted.internet.interfaces import IDelayedCall
@@ -129,6 +129,7 @@ class AcceptBalancer(Service):
         self._timer: IDelayedCall | None = None
         self._link_expected_until = 0.0
 
+    @override
     def startService(self) -> None:
         """Begin to publish. In the main process, this must precede the start of the workers."""
         super().startService()
@@ -139,6 +140,7 @@ class AcceptBalancer(Service):
                 self._table.write(number, starting)
         self._tick()
 
+    @override
     def stopService(self) -> None:
         """Tell the other processes to leave no more connections to this one."""
         super().stopService()

@@ -6,7 +6,7 @@ Messages are pickled. That is safe here, because no other process can reach the 
 import pickle
 from collections.abc import Callable, Mapping
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.internet.protocol import connectionDone
@@ -53,6 +53,7 @@ class Channel(Int32StringReceiver):
     def _send(self, number: int, name: str | None, content: object) -> None:
         self.sendString(pickle.dumps((number, name, content)))
 
+    @override
     def stringReceived(self, string: bytes) -> None:
         number, name, content = pickle.loads(string)
         if name is not None:
@@ -65,6 +66,7 @@ class Channel(Int32StringReceiver):
         else:
             response.callback(content)
 
+    @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.connected = False
         self.give_up(NO_RESPONSE)

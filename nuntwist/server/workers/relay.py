@@ -7,7 +7,7 @@ receives them.
 
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from twisted.internet.defer import Deferred
 
@@ -57,6 +57,7 @@ class _RelayedSession(LocalSession):
 
     outcome: Deferred[Any]
 
+    @override
     def on_response(self, call: Call, result: Any) -> None:
         self.outcome.callback(result)
 

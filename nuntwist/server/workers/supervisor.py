@@ -4,7 +4,7 @@ import os
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any, Final, override
 
 from prometheus_client.core import Metric
 from twisted.application.service import Service
@@ -162,6 +162,7 @@ class WorkerProcess(ChildProcess):
             self._watchdog.expect(SILENT_SECONDS)
             self._timer = self._clock.callLater(TICK_SECONDS, self._check)
 
+    @override
     def _on_silence(self) -> None:
         _logger.error(
             "worker {worker} has not responded for {seconds:g} s, and is killed",
@@ -182,6 +183,7 @@ class WorkerProcess(ChildProcess):
         )
         report_changed_sources(self._plan.sources, f"worker {self.number}")
 
+    @override
     def _on_line(self, descriptor: int, line: str) -> None:
         # A line that is not a log event was printed directly by the interpreter or a plugin.
         logger, level, event = parse_log_line(line) or (_logger, LogLevel.error, {})
@@ -189,6 +191,7 @@ class WorkerProcess(ChildProcess):
         text = event.pop("log_message", line)
         logger.emit(level, "worker {worker}: {text}", worker=self.number, text=text, **event)
 
+    @override
     def _on_end(self, what: str) -> None:
         self._takes_clients = False
         if self._stopped is not None:
@@ -258,12 +261,14 @@ class Workers(Service):
                 )
             )
 
+    @override
     def startService(self) -> None:
         """Start the workers once the reactor runs; each accepts clients when it has caught up."""
         super().startService()
         for process in self._processes:
             self._reactor.callWhenRunning(process.start)
 
+    @override
     def stopService(self, seconds_used: float = 0.0) -> Deferred[None]:
         """Stop the workers; fires with None when all have exited, and their data is removed.
 

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, override
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -68,6 +68,7 @@ class SnapshotChecks(Timer):
         self._counters = counters
         self._due = 0.0
 
+    @override
     def startService(self) -> None:
         """Start the periodic checks."""
         # Recovery has just verified the files, but not the bucket.

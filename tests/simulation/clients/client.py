@@ -13,7 +13,7 @@ Subclasses decide which commands to send, and check the responses.
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
@@ -50,6 +50,7 @@ class Request(Protocol):
         connected = network.connect(OPERATOR, network.clock, address, lambda: self)
         connected.addErrback(self.connectionLost)
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         self._rest += data.decode()
         while response := _RESPONSE.match(self._rest):
@@ -60,6 +61,7 @@ class Request(Protocol):
             else:
                 self.transport.loseConnection()
 
+    @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._is_over = True
 
@@ -96,6 +98,7 @@ class Connection(Protocol):
         self._client = client
         self._rest = b""
 
+    @override
     def connectionMade(self) -> None:
         self._client.connection = self
         self._client.wait(PATIENCE, self._client.give_up)
@@ -103,6 +106,7 @@ class Connection(Protocol):
         if self._client.stopped:
             self._client.give_up()
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         if self._client.connection is self:
             messages, self._rest = self._client.split(self._rest + data)
@@ -110,6 +114,7 @@ class Connection(Protocol):
                 if self._client.connection is self:
                     self._client.received(message)
 
+    @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self._client.connection is self:
             self._client.give_up()

@@ -11,7 +11,7 @@ At the end all conflicts are resolved, and the log is checked
 """
 
 import re
-from typing import Final
+from typing import Final, override
 
 from tests.simulation.clients.client import Client
 from tests.simulation.cluster import Cluster
@@ -35,10 +35,12 @@ class ConflictWriter(Client):
     database = CONFLICT_DATABASE
     _asked = 0
 
+    @override
     def first(self) -> list[str]:
         """Return the command that makes this connection's writes wait for a majority."""
         return ["write-concern majority"]
 
+    @override
     def ready(self) -> None:
         """Send the next command after a short time."""
         self.wait(self.rng.expovariate(6.0), self._ask)
@@ -53,6 +55,7 @@ class ConflictWriter(Client):
         text = {SET: f"set {key} {value}", REMOVE: f"remove {key}"}
         self.say(text.get(kind, f"set-safe {key} {version} {value}"))
 
+    @override
     def on_response(self, response: str) -> None:
         """Record the acknowledged write, or the reported conflict."""
         line = response.removesuffix("\n")
@@ -81,17 +84,20 @@ class Arbiter(Client):
         self.given: dict[bytes, bytes] = {}
         self.always_responds = False
 
+    @override
     def first(self) -> list[str]:
         """Return the commands that register a new connection as an arbiter."""
         self._open: dict[bytes, tuple[str, str]] = {}
         return ["arbiter", "write-concern majority"]
 
+    @override
     def split(self, data: bytes) -> tuple[list[str], bytes]:
         """Remove the conflict notifications from the input, and split the rest into lines."""
         for number, version, key, *_ in _MESSAGE.findall(data):
             self._open[number] = version.decode(), key.decode()
         return super().split(_MESSAGE.sub(b"", data))
 
+    @override
     def ready(self) -> None:
         """Schedule the resolution of the next conflict, usually after a short delay."""
         rng = self.rng
@@ -118,6 +124,7 @@ class Arbiter(Client):
         self._responding = number, value.encode()
         self.say(f"resolve {number.decode()} {CONFLICT_DATABASE} {key} {version} {value}")
 
+    @override
     def on_response(self, response: str) -> None:
         """Handle the response to ``resolve``, and record the chosen value as an acknowledged
         write."""

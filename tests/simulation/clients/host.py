@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, override
 from typing import Protocol as Interface
 from urllib.parse import urlsplit
 
@@ -144,6 +144,7 @@ class Host(PlainHost):
         network = nodes.network
         super().__init__(network, number, Process(network.clock), rng, settings, received)
 
+    @override
     def send(self, message: bytes) -> None:
         assert self.socket is not None
         write, frame = self.socket.transport.write, client_frame(message)
@@ -176,12 +177,14 @@ class _WebSocket(Protocol):
         self._rest = b""
         self.is_open = False
 
+    @override
     def connectionMade(self) -> None:
         if self._host.socket is self:
             self.transport.write(UPGRADE % b"/v1/ws")
         else:
             self.transport.loseConnection()
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         host = self._host
         if host.socket is self and not self.is_open:
@@ -199,6 +202,7 @@ class _WebSocket(Protocol):
             elif opcode == CLOSE:
                 self.connectionLost()
 
+    @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self._host.socket is self:
             self._host.core.lost("it has closed the connection")

@@ -11,7 +11,7 @@ its session after it has lost the lock, so a lock that came back would block the
 
 from collections.abc import Callable
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, override
 
 from nuntwist.base.limits import Limits
 from nuntwist.client.errors import Closed, Conflict, NuntwistError, OutcomeUnknown, Unavailable
@@ -39,12 +39,14 @@ class _Host(PlainHost):
     longest_gap = 0.0
     _gap_since: float | None = None
 
+    @override
     def open(self, url: str) -> None:
         if self.seconds() < self.away_until:
             self.process.callLater(0.0, self.core.lost, "the network is down")
         else:
             super().open(url)
 
+    @override
     def close(self, is_final: bool) -> None:
         if self._gap_since is None:
             self._gap_since = self.seconds()

@@ -12,7 +12,7 @@ sent must not run at all.
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, override
 
 from msgspec import json
 
@@ -349,6 +349,7 @@ class RoomPage(Page):
     live_queries = slow_readers = 0
     _kinds = (Page._transact,)
 
+    @override
     def _choose_keys(self) -> tuple[list[str], list[str]]:
         room = f"pair/{self.number % 100}/"
         return [room + "*"], [room]

@@ -1,5 +1,7 @@
 """A client's copy of the keys of one watch, and the comparison of that copy with the database."""
 
+from typing import override
+
 from nuntwist.client import watches
 from nuntwist.client.state import Watch
 from nuntwist.client.values import KeyValue
@@ -24,12 +26,14 @@ class View(Watch):
         self._latest: dict[str, str] = {}
         self._problem: str | None = None
 
+    @override
     def begin(self, reset: bool, sent: dict[str, KeyValue]) -> None:
         super().begin(reset, sent)
         self.resumed += not reset
         if reset:
             self._latest.clear()
 
+    @override
     def put(self, entry: KeyValue) -> bool:
         if entry.value and entry.version is not None:
             before = self._latest.get(entry.key, entry.version)

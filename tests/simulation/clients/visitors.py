@@ -6,7 +6,7 @@ counter, so many numbered writes are refused. The key ``secrets/USER`` exists ex
 user is not a member, so it must never be sent to that user.
 """
 
-from typing import Final
+from typing import Final, override
 
 from nuntwist.client.errors import Forbidden, NuntwistError
 from nuntwist.client.requests import PendingRequest, RequestKind
@@ -70,12 +70,15 @@ class Visitor(Page):
         self.refused = self.secrets_seen = 0
         super().__init__(cluster, number)
 
+    @override
     def _choose_login(self) -> tuple[str, str]:
         return "", signed(sub=self._name, permissions=None, exp=EPOCH_2026 + 86_400)
 
+    @override
     def _choose_keys(self) -> tuple[list[str], list[str]]:
         return ["posts/*", "likes/*", "count/*"], []
 
+    @override
     def _begin(self) -> None:
         super()._begin()
         self._watch(View("posts/*", TOP))
@@ -84,6 +87,7 @@ class Visitor(Page):
         self.views.append(view)
         self._core.subscribe(view)
 
+    @override
     def _received(self, text: bytes) -> None:
         for entry in (parse(text).params or Body()).changes:
             if entry.key == f"secrets/{self._me}" and entry.value:
@@ -96,12 +100,14 @@ class Visitor(Page):
         ]
         super()._received(text)
 
+    @override
     def _check(self, view: View, position: str) -> None:
         super()._check(view, position)
         is_member = f"members/{self._me}" in (self._states.at(position) or {})
         if view.pattern == SECRETS and view.is_live and not is_member:
             self._fail("still watches the secrets after its removal")
 
+    @override
     def _finished(self, number: int, is_presence: bool, outcome: Body | NuntwistError) -> None:
         if isinstance(outcome, Forbidden):
             # A refused write must never run, not even on a later primary. So remove a refused

@@ -1,5 +1,7 @@
 """Classic clients that write, read and watch. They record every response for the checks."""
 
+from typing import override
+
 from tests.simulation.clients.client import Client
 from tests.simulation.cluster import Cluster
 from tests.simulation.invariants import WatchOrder
@@ -33,11 +35,13 @@ class Writer(Client):
         self._kinds = (SET, SET, SET_SAFE, INCREMENT, REMOVE) + READS * 2 * self._reads
         self._operation: Operation | None = None
 
+    @override
     def first(self) -> list[str]:
         """Return the commands that set the read and write concern of a new connection."""
         words = ["read-concern linearizable"] * self._reads
         return words + ["write-concern majority"] * self._majority
 
+    @override
     def ready(self) -> None:
         """Send the next command after a short time."""
         self.wait(self.rng.expovariate(20.0), self._ask)
@@ -59,6 +63,7 @@ class Writer(Client):
         self._operation = operation
         self.say(operation.command())
 
+    @override
     def on_response(self, response: str) -> None:
         """Record the response, and continue."""
         operation, self._operation = self._operation, None
@@ -71,6 +76,7 @@ class Writer(Client):
         else:
             self.give_up()
 
+    @override
     def unanswered(self) -> None:
         """Record that the outcome is unknown."""
         operation, self._operation = self._operation, None
@@ -89,15 +95,18 @@ class Watcher(Client):
         counters = self.cluster.nodes[self.place - 1].node.core.counters
         return counters.tails_cut + counters.full_syncs
 
+    @override
     def first(self) -> list[str]:
         """Return the commands that watch the keys "k..." and "n...", which are never removed."""
         self._order = WatchOrder(f"watcher {self.number} at node {self.place}", self._cuts)
         return [f"watch {letter}{number}" for letter in "kn" for number in range(self.plan.keys)]
 
+    @override
     def ready(self) -> None:
         """Wait for events, and leave after a while."""
         self.wait(self.rng.uniform(1.0, 20.0), self.give_up)
 
+    @override
     def received(self, message: str) -> None:
         if message.startswith(("changed", "removed ")):
             self._order.take(message)

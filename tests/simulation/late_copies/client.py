@@ -4,7 +4,7 @@ import random
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, override
 
 from twisted.internet.protocol import Protocol
 
@@ -118,9 +118,11 @@ class Client(PlainHost):
             self.held.remove(held)
             self.process.callLater(self._rng.choice((0.0, 0.1)), held.transport.loseConnection)
 
+    @override
     def seconds(self) -> float:
         return self._wall()
 
+    @override
     def open(self, url: str) -> None:
         if self.is_offline:
             return
@@ -135,6 +137,7 @@ class Client(PlainHost):
             self.is_offline = False
             self.core.lost("the network has changed")
 
+    @override
     def send(self, message: bytes) -> None:
         assert self.socket is not None
         for write in self.writes:
@@ -148,6 +151,7 @@ class Client(PlainHost):
             self._trace(f"{self.name} held before {self.place} {message.decode()}")
             self._holding.messages.append(message)
 
+    @override
     def close(self, is_final: bool) -> None:
         if self._holding is not None:
             self.held.append(self._holding)
@@ -188,6 +192,7 @@ class Operator(Protocol):
         self._clock.advance(0.02)
         self.ask(f"auth {USER} {PASSWORD}")
 
+    @override
     def dataReceived(self, data: bytes) -> None:
         self._received += data.decode()
 

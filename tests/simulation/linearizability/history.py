@@ -21,7 +21,7 @@ import math
 from collections.abc import Callable, Iterable
 from dataclasses import asdict, dataclass
 from enum import StrEnum
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 
 SET: Final = "set"
 SET_SAFE: Final = "set-safe"
@@ -114,6 +114,7 @@ class Operation:
             return f"increment {key} {self.amount}"
         return f"{self.kind} {key}"
 
+    @override
     def __str__(self) -> str:
         if self.response is None:
             output = self.fate.value

@@ -24,7 +24,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 from tests.simulation.linearizability.history import (
     CONFLICT,
@@ -71,6 +71,7 @@ class Explanation:
     state: State
     around: tuple[Operation, ...]
 
+    @override
     def __str__(self) -> str:
         value, version = self.state
         held = "nothing" if value is None else f"{value.decode()!r} at version {version}"
@@ -107,6 +108,7 @@ class Report:
             return Verdict.NOT_LINEARIZABLE
         return Verdict.UNKNOWN if self.given_up else Verdict.LINEARIZABLE
 
+    @override
     def __str__(self) -> str:
         lines = [self.verdict.value, *map(str, self.failures)]
         lines += [f"key {key.decode()}: {Verdict.UNKNOWN.value}" for key in self.given_up]

@@ -1,7 +1,7 @@
 """The real merge rules of linked databases agree with their model, on random histories."""
 
 from collections import Counter
-from typing import ClassVar, Final
+from typing import ClassVar, Final, override
 
 import pytest
 from msgspec import structs
@@ -81,22 +81,26 @@ class ComparedSite(Site):
         assert real.next_deadline(entries) == min(filter(None, deadlines), default=0)
         assert real.ranked(entries) == list(map(real_entry, ranked(self.entries(key))))
 
+    @override
     def write(self, key: str, value: int | None, expires: int = 0) -> None:
         entries = real.after_write(self._held(key), self._next(value, expires))
         super().write(key, value, expires)
         self._compare("write", key, entries)
 
+    @override
     def increment(self, key: str, by: int, expires: int = 0) -> None:
         write = self._next(0, expires or shown_deadline(self.entries(key)))
         entries = real.after_increment(self._held(key), write, by % PRIME)
         super().increment(key, by, expires)
         self._compare("increment", key, entries)
 
+    @override
     def expire(self, key: str) -> None:
         entries = real.after_expiry(self._held(key), self._next(None), self.around.now + self.skew)
         super().expire(key)
         self._compare("expire", key, entries)
 
+    @override
     def merge(self, key: str, theirs: Entries, context: VersionVector) -> None:
         known, others = real_vector(self.context(key)), list(map(real_entry, theirs))
         assert real.join(known, real_vector(context)) == real_vector(

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Set
+from typing import override
 
 from nuntwist.base.clock import IClock
 from nuntwist.cluster.bully.membership.members import Hello, Membership
@@ -109,6 +110,7 @@ class BullyPeers(Peers):
         """Keep the NUN_ELECTION of a node."""
         self.elections[node] = election
 
+    @override
     def forget(self, node: int) -> None:
         super().forget(node)
         self.hellos.pop(node, None)
@@ -127,9 +129,11 @@ class BullyPeers(Peers):
         mine = self.options.election
         return bool(mine) and self.elections.get(node, mine) != mine
 
+    @override
     def expected(self) -> Set[int]:
         return (self.members | self.readers) - {self.me}
 
+    @override
     def address_of(self, node: int) -> str:
         is_known = (
             node == self.me or node in self.connections or node not in self.membership.members

@@ -3,7 +3,7 @@
 The ``rules check`` command uses this. Its caller may omit the written value or the token's claims.
 """
 
-from typing import Any
+from typing import Any, override
 
 from msgspec import structs
 
@@ -27,11 +27,13 @@ class _Trial(RequirementChecker):
 
     has_value = True
 
+    @override
     def after(self, key: bytes) -> Any:
         if key == self.key and self.action != "delete" and not self.has_value:
             raise _NotGivenError("a value")
         return super().after(key)
 
+    @override
     def claims(self) -> Any:
         user = self._principal.user or ANONYMOUS
         if not self._principal.claims and not user.startswith(ANONYMOUS):

@@ -4,7 +4,7 @@ fields in which the node counts other keys."""
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
-from typing import Final
+from typing import Final, override
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
@@ -249,6 +249,7 @@ class RuleOperations(NodePart):
             for database in tuple(self.catalogue.by_name.values()):
                 self.recount(database)
 
+    @override
     def become_primary(self) -> None:
         """Restart the unfinished recomputations of count fields; called when this node becomes the
         primary."""
@@ -256,6 +257,7 @@ class RuleOperations(NodePart):
             if database.value(RECOUNT_KEY) is not None:
                 self._start(database)
 
+    @override
     def stop(self) -> None:
         """Cancel all recomputations of count fields; called when the node shuts down."""
         self._recounts.clear()

@@ -7,7 +7,7 @@ is as slow as a login, so each secret is tried once, in the background, and one 
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, override
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -45,12 +45,14 @@ class SealedSecrets(NodePart):
     _is_running: bool = False
     _is_decrypting: bool = False
 
+    @override
     def start(self) -> None:
         self._is_running = True
         for prefix in (SIGNING_KEYS, DIAL_PREFIX):
             self.entry_listeners.of_keys.append((prefix, lambda *_: self._review_after(0.0)))
         self._review()
 
+    @override
     def stop(self) -> None:
         self._is_running = False
         cancel_timer(self._timer)

@@ -9,7 +9,7 @@ encoding.
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, override
 
 from nuntwist.core.protocol.calls.call import Call
 from nuntwist.core.protocol.calls.results import (
@@ -95,10 +95,12 @@ class FrameEncoding(ClassicEncoding):
     message_head = staticmethod(frame_head)
     _event = staticmethod(frame)
 
+    @override
     def _lay_out(self, messages: Sequence[bytes], error: bytes | None) -> bytes:
         closing = self.ok if error is None else frame(b"error %b \n" % error)
         return b"".join([*map(frame, messages), closing])
 
+    @override
     def changed(self, key: bytes, value: bytes, version: int) -> bytes:
         return frame(b"changed %b %b\n" % (key, value)) + frame(
             b"changed-version %b %d %b\n" % (key, version, value)
@@ -122,19 +124,24 @@ class MarkedEncoding(ClassicEncoding):
 
     ok = _END
 
+    @override
     def message_head(self, length: int) -> bytes:
         return _MESSAGE
 
+    @override
     def _lay_out(self, messages: Sequence[bytes], error: bytes | None) -> bytes:
         closing = self.ok if error is None else _ERROR + error + _END
         return b"".join([*(_MESSAGE + message for message in messages), closing])
 
+    @override
     def _event(self, message: bytes) -> bytes:
         return b""
 
+    @override
     def changed(self, key: bytes, value: bytes, version: int) -> bytes:
         return _EVENT + b"changed %b %b\n" % (key, value)
 
+    @override
     def removed(self, key: bytes) -> bytes:
         return _EVENT + b"removed %b\n" % key
 

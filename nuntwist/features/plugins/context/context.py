@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Mapping
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack, override
 
 from twisted.logger import Logger
 
@@ -300,9 +300,11 @@ class Context(ReadContext):
         self._policy.check(Action.READ, key)
         return self._reads.get(self._session, key) is not None
 
+    @override
     def _caller(self, member: str) -> Principal:
         return self.principal
 
+    @override
     def _scan(
         self, pattern: str, params: dict[str, Any], limit: int
     ) -> tuple[Selection, list[bytes]]:
@@ -311,6 +313,7 @@ class Context(ReadContext):
             selection.sorted_index = self._staged.index_for(selection, self._validators)
         return selection, selection.names(limit) if limit else []
 
+    @override
     def _find(self, key: bytes) -> LogEntry | None:
         return self._staged.find(key)
 

@@ -7,7 +7,7 @@ module adds ``create`` and ``request``.
 import json
 import secrets
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -34,6 +34,7 @@ class _AnyKey(database.Database):
 
     _refuse_pattern = staticmethod(lambda key, remedy: None)
 
+    @override
     async def _get(self, key: str, options: Timed) -> Body:
         try:
             return await super()._get(key, options)
@@ -54,6 +55,7 @@ class InProcessDatabase(LocalDatabase):
         self._driver = LocalDriver(requests=requests, name=name.encode(), clock=clock)
         super().__init__(_AnyKey(self._driver))
 
+    @override
     def create(self, token: str | None = None, strategy: str = "none") -> Deferred[bool]:
         new_token = secrets.token_hex(16) if token is None else token
 
@@ -85,6 +87,7 @@ class InProcessDatabase(LocalDatabase):
                 name=self.name,
             )
 
+    @override
     def request(self, method: str, /, **params: Any) -> Deferred[dict[str, Any]]:
         def make(requests: LocalRequests) -> Call:
             text = json.dumps(params, ensure_ascii=False, allow_nan=False).encode()

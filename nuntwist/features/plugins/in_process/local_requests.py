@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, override
 
 from twisted.internet.defer import Deferred
 
@@ -131,6 +131,7 @@ class LocalRequests(FeaturePart):
         data = await self.files.read(database, file_id, request.offset, request.length)
         return ChunkResponse(request.offset + len(data), data=data)
 
+    @override
     def stop(self) -> None:
         """Refuse further requests, and fail the pending ones."""
         self._has_stopped = True

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, override
 
 from msgspec import structs
 
@@ -124,26 +124,32 @@ class RequirementChecker(Scope):
 
     # -- what expressions see ------------------------------------------------------------------
 
+    @override
     def old(self) -> Any:
         return None if self.action == "create" else self.get(self.key)
 
+    @override
     def roles(self) -> list[str]:
         self.spend(len(self._principal.roles))
         return [role.decode() for role in self._principal.roles]
 
+    @override
     def claims(self) -> Any:
         if self._claims is None:
             self._claims = parsed(self._principal.claims or b"{}")
         return self._claims
 
+    @override
     def get(self, key: bytes) -> Any:
         return self._value(key, is_planned=False)
 
+    @override
     def after(self, key: bytes) -> Any:
         if self.action == "delete" and key == self.key:
             return None
         return self._value(key, key in self._planned)
 
+    @override
     def count(self, pattern: bytes) -> int:
         if pattern[:1] == b"$":
             return 0

@@ -5,7 +5,7 @@ same keys, namely those that match a template, and delivering a change evaluates
 """
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 from nuntwist.base.log_entry import INDEX
 from nuntwist.errors import RULES_CHANGED, CommandError, Error, ErrorKind, shorten
@@ -277,6 +277,7 @@ class VisitorPolicy(Policy):
 
     # -- reads ---------------------------------------------------------------------------------
 
+    @override
     def allows(self, action: Action, key: bytes) -> bool:
         rule = self.rules.of_key(key)
         if rule is None:
@@ -293,21 +294,26 @@ class VisitorPolicy(Policy):
         needed = _ONE_OF.get(action, ())
         return any(self.allowing(rule, rule_action, segments) for rule_action in needed)
 
+    @override
     def allows_any(self, *actions: Action) -> bool:
         return self.principal.user is not None and any(
             rule_action in _ONE_OF for rule_action in actions
         )
 
+    @override
     def shows(self, key: bytes, is_named: bool = False) -> bool:
         return self.rules.of_key(key) is not None
 
+    @override
     def ranges(self, action: Action, pattern: bytes) -> tuple[Ranges, bool]:
         return (), True
 
+    @override
     def shown_ranges(self, pattern: bytes) -> tuple[Ranges, bool]:
         reached, _ = self.rules.reached_by(pattern.removesuffix(b"*"))
         return intersection(ranges_of(reached), matched_by(pattern)), False
 
+    @override
     def check(self, action: Action, key: bytes) -> None:
         if action is Action.LIST and key.endswith(b"*"):
             reached, closed = self.rules.reached_by(key[:-1])

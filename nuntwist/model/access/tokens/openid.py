@@ -9,7 +9,7 @@ import contextlib
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 from urllib.parse import urlsplit
 
 import jwt
@@ -332,6 +332,7 @@ class ProviderKeys(NodePart):
             return False
         return True
 
+    @override
     def stop(self) -> None:
         """Cancel all fetches, which fails the logins that wait for them, and start no more."""
         self._is_stopped = True
