@@ -199,15 +199,15 @@ class Run:
 
     # -- conditions --------------------------------------------------------------------------
 
-    def _until(self, obstacle: Callable[[SimulatedNode], str | None], otherwise: str) -> None:
-        """Advance the clock until there is a primary, and ``obstacle(primary)`` returns None.
+    def _until(self, why_not: Callable[[SimulatedNode], str | None], otherwise: str) -> None:
+        """Advance the clock until there is a primary, and ``why_not(primary)`` returns None.
 
         :raise Violation: that takes too long. The message begins with ``otherwise``.
         """
         end = self.clock.seconds() + self.plan.rest
         while True:
             primary = self.cluster.primary()
-            reason = "no primary" if primary is None else obstacle(primary)
+            reason = "no primary" if primary is None else why_not(primary)
             if reason is None:
                 return
             if self.clock.seconds() >= end:

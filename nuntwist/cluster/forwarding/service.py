@@ -57,7 +57,7 @@ class ForwardingService:
         )
         clock = peers.clock
         wait = WAIT_TIMEOUTS * peers.options.timing.election_timeout
-        self.forwarder = Forwarder(pipeline, clock, wait, self._obstacle)
+        self.forwarder = Forwarder(pipeline, clock, wait, self._why_unavailable)
         peers.register(self._received, Forward)
         peers.register(self._on_response, Outcome)
 
@@ -85,7 +85,7 @@ class ForwardingService:
         self._held_by = error
         self.forwarder.hold(error is not None)
 
-    def _obstacle(self) -> Error | None:
+    def _why_unavailable(self) -> Error | None:
         """Return the error that prevents this node from forwarding even if there is a primary; None
         if there is none."""
         log_error = self._log_error()

@@ -141,9 +141,9 @@ class CopyCheck:
         if has_seen_end and began >= self._reported_at + STALE_SECONDS:
             self.is_stale = True
             _logger.error(
-                "{obstacle}. This node forwards no writes and does not become primary until its"
+                "{reason}. This node forwards no writes and does not become primary until its"
                 " engine has those commits; see docs/operations/engine-runbooks.md",
-                obstacle=str(STALE),
+                reason=str(STALE),
             )
 
     def forget_report(self) -> None:

@@ -49,12 +49,12 @@ class SharedLogStatus(ReplicaSetStatus):
 
     def _engine_trouble(self) -> str | None:
         member = self.member
-        obstacle = (
+        unavailable = (
             member.losses.why_unavailable()
             or member.engine_health.outage
             or member.copy_check.why_unavailable()
         )
-        return None if obstacle is None else str(obstacle)
+        return None if unavailable is None else str(unavailable)
 
     def _other(self, node: int, status: PeerStatus) -> ReplicaView:
         peers = self.member.peers

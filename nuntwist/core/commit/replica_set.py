@@ -137,7 +137,7 @@ class ReplicaSet(Protocol):
         """Why this node cannot accept writes; None if it can. Data that is not kept up to date is
         one of the reasons."""
 
-    def impose(self, obstacle: UnavailableReason | None) -> None:
+    def impose(self, unavailable: UnavailableReason | None) -> None:
         """Report a reason for not accepting writes that is unrelated to replication, such as a
         shutdown; None clears it."""
 

@@ -157,8 +157,8 @@ class FirstRules(ServicePart):
     def why_not_ready(self) -> str | None:
         if self._has_database.called:
             return None
-        obstacle = self._service.node.core.replica_set.why_unavailable()
-        return "the database has no rules yet" if obstacle is None else obstacle.reason
+        unavailable = self._service.node.core.replica_set.why_unavailable()
+        return "the database has no rules yet" if unavailable is None else unavailable.reason
 
     def _continue_start(self) -> None:
         replica_set = self._service.node.core.replica_set

@@ -121,7 +121,7 @@ class WorkerProcess(ChildProcess):
         self._handlers = {**handlers, "ready": self._ready}
         self.channel = Channel({})
         self._takes_clients = False
-        self._obstacle: str | None = None
+        self._why_unavailable: str | None = None
         self.restarts = 0
         self._started_at = 0.0
         self._delay = 0.0  # The delay before the last restart, in seconds.
@@ -148,7 +148,7 @@ class WorkerProcess(ChildProcess):
             down = "this worker is starting"
         elif self._watchdog.silence >= METRICS_SECONDS:
             down = "this worker does not respond"
-        return WorkerView(self._plan.address, down, None if down else self._obstacle)
+        return WorkerView(self._plan.address, down, None if down else self._why_unavailable)
 
     def _check(self) -> None:
         # Ignore a failed health check. It fails only if the worker has exited, which
@@ -156,8 +156,8 @@ class WorkerProcess(ChildProcess):
         checked = self.channel.call("check", self._why_not_ready())
         checked.addCallbacks(self._checked, lambda _: None)
 
-    def _checked(self, obstacle: str | None) -> None:
-        self._obstacle = obstacle
+    def _checked(self, why_unavailable: str | None) -> None:
+        self._why_unavailable = why_unavailable
         if self.is_running and self._stopped is None:
             self._watchdog.expect(SILENT_SECONDS)
             self._timer = self._clock.callLater(TICK_SECONDS, self._check)
@@ -175,7 +175,7 @@ class WorkerProcess(ChildProcess):
         # Clear the stored reason why writes fail in the worker: the last health check may have
         # found it still catching up.
         self._takes_clients = self.is_running
-        self._obstacle = None
+        self._why_unavailable = None
         _logger.info(
             "worker {worker} accepts clients, as process {pid}",
             worker=self.number,

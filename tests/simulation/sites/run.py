@@ -370,10 +370,10 @@ class SitesRun:
 
     # -- conditions --------------------------------------------------------------------------
 
-    def _until(self, obstacle: Callable[[], str | None]) -> None:
-        """Advance the clock until ``obstacle()`` returns None."""
+    def _until(self, why_not: Callable[[], str | None]) -> None:
+        """Advance the clock until ``why_not()`` returns None."""
         first, end = self._logged_entries(), self._clock.seconds() + REST
-        while (reason := obstacle()) is not None:
+        while (reason := why_not()) is not None:
             if self._clock.seconds() >= end:
                 raise Violation(reason)
             if self._logged_entries() > first + MAX_LOGGED:

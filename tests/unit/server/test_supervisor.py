@@ -26,7 +26,7 @@ class Child(StringTransport):
         super().__init__()
         self.clock, self.signals, self.starts = Clock(), list[str](), 0
         self.is_paused = False
-        self.obstacle: str | None = None
+        self.why_unavailable: str | None = None
         self.exits: list[int] = []
         plan = WorkerPlan(NodeConfig(dbs_dir=str(directory)), "node:3014", b"", "password")
         self.workers = Workers(
@@ -52,7 +52,7 @@ class Child(StringTransport):
 
     def adoptStreamConnection(self, file: int, family: int, factory: Any) -> None:
         assert family == socket.AF_UNIX
-        self.channel = Channel({"check": lambda _: self.obstacle, "metrics": list})
+        self.channel = Channel({"check": lambda _: self.why_unavailable, "metrics": list})
         self.ends: list[Any] = [factory.buildProtocol(None), self.channel]
         for end in self.ends:
             end.makeConnection(StringTransport())
@@ -137,7 +137,7 @@ def test_a_worker_that_hangs_at_its_start_is_killed(tmp_path: Path) -> None:
 
 
 def test_the_status_says_why_the_writes_of_a_worker_fail(child: Child) -> None:
-    child.obstacle = "no primary is known"
+    child.why_unavailable = "no primary is known"
     child.run(1.0)
     assert child.status() == (None, "no primary is known")
 

@@ -65,7 +65,7 @@ class StatusOperations:
         counters = {name: getattr(self.counters, name) for name in EVENTS}
         replica_set = self.replica_set()
         oplog = self.journal.oplog
-        obstacle = replica_set.why_unavailable()
+        unavailable = replica_set.why_unavailable()
         view = replica_set.view()
         # The warning of an unsettled copy already mentions its uploads.
         upload_warnings = [] if view.unsettled else self.snapshots.warnings()
@@ -78,7 +78,7 @@ class StatusOperations:
             log_failing=self.journal.log_health.fault is not None,
             behind=replica_set.behind(),
             not_serving=replica_set.not_serving(),
-            obstacle=None if obstacle is None else str(obstacle),
+            obstacle=None if unavailable is None else str(unavailable),
             workers=self.workers(),
             memory_warning=self.catalogue.memory.warning,
             accounts_failing=self.counters.accounts_failing,

@@ -267,7 +267,8 @@ class SetState(NamedTuple):
     :ivar log_failing: whether the disk is full or broken, or a flush hangs.
     :ivar behind: how many committed log entries a secondary lacks; None on other nodes.
     :ivar not_serving: why the data here is not kept up to date; None if it is.
-    :ivar obstacle: why this node cannot accept writes; None if it can.
+    :ivar obstacle: why this node cannot accept writes; None if it can. The fields of this
+        class and of ``WorkerView`` are those of ``cluster-state json``, so they keep their names.
     :ivar workers: the worker processes of this node.
     :ivar memory_warning: says that the data is near its memory limit, or at it; otherwise None.
     :ivar accounts_failing: whether the node runs an accounts server that does not respond.

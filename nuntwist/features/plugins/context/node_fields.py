@@ -9,7 +9,7 @@ from nuntwist.core.protocol.calls.requests import StagedSet, Write
 from nuntwist.errors import CommandError, ErrorKind, UsageError
 from nuntwist.model.access.policy import Action
 from nuntwist.model.access.rules.definitions import KeyRule
-from nuntwist.model.access.rules.field_paths import first_obstacle, with_paths
+from nuntwist.model.access.rules.field_paths import first_non_object, with_paths
 from nuntwist.model.access.rules.visitor_policy import VisitorPolicy, rule_error
 from nuntwist.model.database import StoredDatabase
 from nuntwist.model.file_records import FILE_FIELD
@@ -42,7 +42,7 @@ def carry_node_fields(
         reason = "only a trusted command can set an owner, or set a key that it has removed"
         raise UsageError(reason, write.key.decode())
     text = write.value or b""
-    if first_obstacle(parsed(text), rule.node_fields) is not None:
+    if first_non_object(parsed(text), rule.node_fields) is not None:
         return  # The Writer refuses this value.
     before = stored if earlier is None else earlier.value
     fields = {} if earlier is None or before is None else _omitted_fields(rule, before, text)

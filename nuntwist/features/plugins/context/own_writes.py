@@ -15,7 +15,7 @@ from nuntwist.errors import SORTING, CommandError, Error, ErrorKind
 from nuntwist.features.plugins.context.changed_keys import ChangedKeys
 from nuntwist.model.access.policy import Action
 from nuntwist.model.access.rules.definitions import KeyRule
-from nuntwist.model.access.rules.field_paths import first_obstacle
+from nuntwist.model.access.rules.field_paths import first_non_object
 from nuntwist.model.access.rules.value_checks import with_counts
 from nuntwist.model.database import StoredDatabase
 from nuntwist.model.file_records import FILE_FIELD
@@ -158,7 +158,7 @@ class OwnWrites:
         return with_counts(rule, self.view_of(self._database.key_index), key, text)
 
     def _with_fields(self, rule: KeyRule, write: StagedSet, text: bytes) -> bytes:
-        if first_obstacle(parsed(text), rule.node_fields) is not None:
+        if first_non_object(parsed(text), rule.node_fields) is not None:
             return text  # The Writer refuses this value.
         database = self._database
         is_new = write.recreates or database.value(write.key) is None

@@ -66,7 +66,7 @@ def _remove(holder: dict[str, Any], path: str) -> bool:
     return True
 
 
-def first_obstacle(value: object, paths: Iterable[str]) -> str | None:
+def first_non_object(value: object, paths: Iterable[str]) -> str | None:
     """Find what prevents setting fields at the given dotted paths: a parent that is not an object.
     Return the JSON Pointer of the first such parent; None if all fields can be set."""
     for path in paths:

@@ -14,7 +14,7 @@ from nuntwist.base.log_entry import STAMP, VALUE, LogEntry, stamp_milliseconds
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 from nuntwist.model.access.rules.definitions import DEFAULT_MAX_BYTES, KeyRule
 from nuntwist.model.access.rules.field_paths import (
-    first_obstacle,
+    first_non_object,
     remove_paths,
     with_paths,
     without_paths,
@@ -88,10 +88,10 @@ def failure_of(rule: KeyRule, text: bytes, action: str) -> Error | None:
     except ValueError as error:
         failure = "", str(error)
     if failure is None and rule.node_fields and action != "publish":
-        if (obstacle := first_obstacle(value, rule.node_fields)) is None:
+        if (parent := first_non_object(value, rule.node_fields)) is None:
             remove_paths(value, rule.node_fields)
         else:
-            failure = obstacle, 'it is not of type "object"'
+            failure = parent, 'it is not of type "object"'
     if failure is None and rule.schema is not None:
         failure = rule.schema.failure(value)
     if failure is None:
@@ -274,7 +274,7 @@ def with_counts(rule: KeyRule, key_index: SortedIndex, key: bytes, text: bytes) 
     stale = {
         path: count
         for path, count in _counts(rule, key_index, key).items()
-        if first_obstacle(value, [path]) is None and not _has_count(value, path, count)
+        if first_non_object(value, [path]) is None and not _has_count(value, path, count)
     }
     return with_paths(text, stale) if stale else text
 

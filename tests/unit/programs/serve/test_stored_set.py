@@ -216,7 +216,7 @@ def test_the_marker_stays_until_a_repeated_restore_is_complete(
 
 
 @pytest.mark.parametrize(
-    ("obstacle", "text"),
+    ("cause", "text"),
     [
         ("keys", "unused NUN_SET_NAME"),
         ("accounts", "unused NUN_SET_NAME"),
@@ -226,13 +226,13 @@ def test_the_marker_stays_until_a_repeated_restore_is_complete(
     ],
 )
 def test_a_refused_restore_changes_nothing(
-    postgres: FakePostgres, restore: Restore, obstacle: str, text: str
+    postgres: FakePostgres, restore: Restore, cause: str, text: str
 ) -> None:
-    postgres.has_data = obstacle == "keys"
-    postgres.has_lost_writes = obstacle == "loss"
-    postgres.is_locked = obstacle == "lock"
-    restore.schema.exists.return_value = obstacle == "accounts"
-    if obstacle == "incomplete backup":
+    postgres.has_data = cause == "keys"
+    postgres.has_lost_writes = cause == "loss"
+    postgres.is_locked = cause == "lock"
+    restore.schema.exists.return_value = cause == "accounts"
+    if cause == "incomplete backup":
         (restore.folder / "accounts.zip").unlink()
         (restore.folder / "processes.json").write_text('{"accounts": true}')
     with pytest.raises(CliError, match=text):
