@@ -18,10 +18,11 @@ from nuntwist.base.addresses import (
     parse_peer,
     split_endpoint,
 )
-from nuntwist.cli import archive_transfer, classic_client
+from nuntwist.cli import classic_client
+from nuntwist.cli.backups import archive_transfer
+from nuntwist.cli.backups.import_data import _Copy
 from nuntwist.cli.classic_client import RemoteNode, first_line
 from nuntwist.cli.exec import is_error, parts_of, quoted
-from nuntwist.cli.import_data import _Copy
 from nuntwist.cli.output import CliError
 from nuntwist.config import SETTINGS, make_config
 from nuntwist.errors import ConfigError

@@ -2,7 +2,6 @@
 
 - ``command``   turns this process into the accounts server
 - ``store``     finds and opens the accounts, in a directory or in PostgreSQL
-- ``backup``    copies and restores the data of that server
 - ``listing``   lists and finds accounts
 - ``importing`` creates accounts for the users in a file
 - ``extra``     checks that the optional dependencies are installed

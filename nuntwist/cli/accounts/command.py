@@ -8,12 +8,12 @@ import click
 
 from nuntwist.accounts.config import MALLOC_VARIABLES, postgres_location
 from nuntwist.cli.accounts.address import set_email
-from nuntwist.cli.accounts.backup import backup, restore
 from nuntwist.cli.accounts.deletion import delete
 from nuntwist.cli.accounts.extra import require_extra, require_postgres_extra
 from nuntwist.cli.accounts.importing import import_users
 from nuntwist.cli.accounts.listing import list_accounts
 from nuntwist.cli.accounts.password import set_password
+from nuntwist.cli.backups.accounts import backup, restore
 from nuntwist.storage.volumes import require_volume
 lazy from nuntwist.accounts.server import serve
 lazy from nuntwist.server.notify import READY, WATCHDOG, notify

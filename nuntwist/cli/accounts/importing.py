@@ -9,7 +9,7 @@ import click
 from nuntwist.accounts.config import PostgresLocation
 from nuntwist.accounts.user_file import ListedUser, UserFile, read_users
 from nuntwist.cli.accounts import store
-from nuntwist.cli.archive_files import reading
+from nuntwist.cli.backups.archive_files import reading
 from nuntwist.cli.output import (
     CliError,
     interruptible,

@@ -9,8 +9,6 @@ In reading order:
 - ``types`` writes ``schema.d.ts``; ``typescript`` translates JSON Schema for it, and
   ``signatures`` describes the arguments and results of functions as JSON Schemas.
 - ``jobs`` lists, retries and discards stored jobs.
-- ``backup`` has ``backup-app`` and ``restore-app``; ``postgres_restore`` is the latter for
-  instances, and ``copy_target`` checks the target of ``--copy``.
 - ``dev`` repeats ``apply`` and ``types`` whenever a file changes; ``processes`` runs its node, the
   accounts server and Vite.
 - ``options`` has the shared parameters, and ``folder`` reads the rules.

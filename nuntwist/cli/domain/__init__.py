@@ -4,5 +4,5 @@
 work unmodified, because some are used directly: the operator of a node without an application
 installs the units in ``templates/systemd``.
 
-The units and scripts start ``nun-db`` through ``launch``. ``restore`` rebuilds a lost server.
+The units and scripts start ``nun-db`` through ``launch``.
 """

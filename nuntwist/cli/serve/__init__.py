@@ -5,5 +5,4 @@
 - ``restart_loop`` runs the node, forwards signals to it, and starts it again if it exits.
 - ``node`` is the program of that node. Its parts are in :mod:`nuntwist.programs.serve`.
 - ``accounts_settings`` selects and checks the environment of the accounts server.
-- ``restore`` is the program that runs a requested restore, before the node starts.
 """

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.serve.restore")
+PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.backups.requested_restore")
 """The command that runs a pending restore."""
 OUTPUT: Final = "output"
 """The file in the folder that receives what the restore prints."""

@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from nuntwist.cli.offline_restore import private_node
+from nuntwist.cli.backups.offline_restore import private_node
 from nuntwist.client import Admin, connect
 from tests.support.documents import ROOT
 from tests.support.processes.command_line import NUN_DB
@@ -26,8 +26,8 @@ WITH_ACCOUNTS = '[auth.accounts]\n[keys.note]\nread = "anyone"\n'
 WITH_A_JOB = "from nuntwist.app import App\napp = App()\n@app.job\ndef work(db): pass\n"
 PAUSE_AT_COMMIT = """
 import pathlib, sys, time
-if "nuntwist.cli.serve.restore" in sys.orig_argv:
-    from nuntwist.cli import archive_transfer
+if "nuntwist.cli.backups.requested_restore" in sys.orig_argv:
+    from nuntwist.cli.backups import archive_transfer
     commit = archive_transfer._commit
     def pause(*arguments):
         if {has_committed}:

@@ -11,7 +11,8 @@ from unittest.mock import Mock
 import pytest
 
 from nuntwist.cli import main
-from nuntwist.cli.domain import launch, restore
+from nuntwist.cli.backups import server as restore
+from nuntwist.cli.domain import launch
 from nuntwist.cli.output import CliError
 
 
@@ -50,7 +51,12 @@ def test_the_launcher_uses_the_settings_and_the_real_path_of_the_release(
         ("--force", None, "accounts-backups/2026-01-02T*.zip", False),
         ("--force --date 2026-01-01", "--check", "step has failed", False),
         ("--force --date 2026-01-01", "accounts", "step has failed", False),
-        ("--force --date 2026-01-01", "nuntwist.cli.restore_check", "is used. To change", False),
+        (
+            "--force --date 2026-01-01",
+            "nuntwist.cli.backups.restore_check",
+            "is used. To change",
+            False,
+        ),
         ("--force --date 2026-01-01 --set NUN_S3_PREFIX", None, "NAME=VALUE", False),
         ("--force --date 2026-01-01 --set A=k9${Zq}7w", None, "must not contain ${", False),
         ("--force --date 2026-01-01", "--prepare", "site is offline", True),

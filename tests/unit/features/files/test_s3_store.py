@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from nuntwist.cli.archive_files import reading, writing
+from nuntwist.cli.backups.archive_files import reading, writing
 from nuntwist.features.files.stores import FileStore
 from nuntwist.features.files.stores.s3 import S3Store
 from nuntwist.features.files.sweep import DAY_SECONDS, SWEEP_SECONDS

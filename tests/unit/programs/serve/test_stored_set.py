@@ -13,7 +13,8 @@ import pytest
 from nuntwist import client
 from nuntwist.base.postgresql import NO_RESPONSE
 from nuntwist.cli import main
-from nuntwist.cli.app import apply, postgres_restore
+from nuntwist.cli.app import apply
+from nuntwist.cli.backups import postgres_restore
 from nuntwist.cli.output import CliError
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve import instance, stored_set

@@ -20,18 +20,18 @@ import click
 
 from nuntwist.base.flushing import sync_directory
 from nuntwist.base.log_entry import KEY, LogEntry
-from nuntwist.cli.archive_files import S3, exists, remove_prefix, writing
-from nuntwist.cli.archive_options import DISCARD
-from nuntwist.cli.archive_transfer import INTERRUPTED, fetch, node_state
-from nuntwist.cli.classic_client import RemoteNode
-from nuntwist.cli.disk_space import COPIES, excess_of_copies, lack_of_space
-from nuntwist.cli.files.backup_folder import BackupFolder
-from nuntwist.cli.files.backups import FileBackup
-from nuntwist.cli.offline_restore import (
+from nuntwist.cli.backups.archive_files import S3, exists, remove_prefix, writing
+from nuntwist.cli.backups.archive_options import DISCARD
+from nuntwist.cli.backups.archive_transfer import INTERRUPTED, fetch, node_state
+from nuntwist.cli.backups.disk_space import COPIES, excess_of_copies, lack_of_space
+from nuntwist.cli.backups.files import FileBackup
+from nuntwist.cli.backups.files_folder import BackupFolder
+from nuntwist.cli.backups.offline_restore import (
     give_to_owner_of,
     private_node,
     recover_from_interruption,
 )
+from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, CommandInterrupted, interruptible, printable, say
 from nuntwist.errors import NodeError
 from nuntwist.features.backups.credentials import is_credential

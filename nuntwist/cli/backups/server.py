@@ -17,15 +17,15 @@ import click
 from dotenv import set_key
 
 from nuntwist.accounts.config import SQLITE_FILE
-from nuntwist.cli.accounts.backup import SAME_SECRET, keep_accounts
 from nuntwist.cli.accounts.extra import require_extra
-from nuntwist.cli.archive_files import file_errors
-from nuntwist.cli.archive_options import DISCARD, discard_option
-from nuntwist.cli.archive_transfer import time_of_backup
+from nuntwist.cli.backups.accounts import SAME_SECRET, keep_accounts
+from nuntwist.cli.backups.archive_files import file_errors
+from nuntwist.cli.backups.archive_options import DISCARD, discard_option
+from nuntwist.cli.backups.archive_transfer import time_of_backup
+from nuntwist.cli.backups.replaced import ReplacedData, keeping
+from nuntwist.cli.backups.restore_check import check_in_subprocess, has_node_started
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.python_client import client_errors
-from nuntwist.cli.replaced import ReplacedData, keeping
-from nuntwist.cli.restore_check import check_in_subprocess, has_node_started
 from nuntwist.client.env_file import read_variables
 from nuntwist.client.errors import Invalid
 from nuntwist.storage.data_directory import make_directory

@@ -28,15 +28,16 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import KEY, LogEntry
 from nuntwist.base.text import NotText
 from nuntwist.cli.admin import warn_of_rules
-from nuntwist.cli.archive_files import file_errors, reading
-from nuntwist.cli.archive_options import (
+from nuntwist.cli.backups.archive_files import file_errors, reading
+from nuntwist.cli.backups.archive_options import (
     chosen_mode,
     databases_option,
     discard_option,
     force_option,
     merge_option,
 )
-from nuntwist.cli.archive_transfer import INTERRUPTED, send
+from nuntwist.cli.backups.archive_transfer import INTERRUPTED, send
+from nuntwist.cli.backups.replaced import ReplacedData, options_to_undo
 from nuntwist.cli.classic_client import RemoteNode, batches, first_line, word
 from nuntwist.cli.exec import STRATEGIES
 from nuntwist.cli.output import (
@@ -49,7 +50,6 @@ from nuntwist.cli.output import (
     shown,
 )
 from nuntwist.cli.python_client import admin, client_errors
-from nuntwist.cli.replaced import ReplacedData, options_to_undo
 from nuntwist.cli.rule_lines import check_rules, read_rules
 from nuntwist.cli.text_input import STANDARD, input_name
 from nuntwist.cli.usage import refuse_unused, require_tls

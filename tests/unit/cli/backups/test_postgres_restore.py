@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from nuntwist.cli.app import postgres_restore
+from nuntwist.cli.backups import postgres_restore
 from nuntwist.cli.output import CliError
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
+from nuntwist.cli.backups.files_folder import FOLDER_NAME, BackupFolder
 from nuntwist.features.files.stores import FolderStore, NoRoom
 from nuntwist.server.children.record import ChildrenRecord, write_record
 from nuntwist.storage.data_directory import DiskFiles
@@ -178,7 +178,7 @@ def test_a_damaged_object_is_neither_backed_up_nor_deleted(run: Run, node: Memor
 def test_a_restore_replaces_a_damaged_object(
     run: Run, node: MemoryNode, damaged: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("nuntwist.cli.files.backups.RESTORE_RENEW_SECONDS", 0)
+    monkeypatch.setattr("nuntwist.cli.backups.files.RESTORE_RENEW_SECONDS", 0)
     file_id = attach(node, "photos/1")
     run(*A, "backup", "x")
     node.node.files.store.delete(b"d", file_id)
@@ -296,7 +296,7 @@ def test_a_backup_waits_for_another_one(
     run: Run, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     attach(node, "photos/1")
-    monkeypatch.setattr("nuntwist.cli.files.backups.RENEW_SECONDS", 0)
+    monkeypatch.setattr("nuntwist.cli.backups.files.RENEW_SECONDS", 0)
     with ExitStack() as other:
         other.enter_context(BackupFolder(FOLDER_NAME).locked(lambda: None))
         monkeypatch.setattr("time.sleep", lambda _: other.close())

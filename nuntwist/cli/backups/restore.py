@@ -10,12 +10,12 @@ from typing import IO, Final
 
 import click
 
-from nuntwist.cli.archive_files import (
+from nuntwist.cli.backups.archive_files import (
     file_errors,
     reading,
     scratch_directory,
 )
-from nuntwist.cli.archive_options import (
+from nuntwist.cli.backups.archive_options import (
     chosen_mode,
     databases_option,
     discard_option,
@@ -23,26 +23,26 @@ from nuntwist.cli.archive_options import (
     force_option,
     merge_option,
 )
-from nuntwist.cli.archive_transfer import (
+from nuntwist.cli.backups.archive_transfer import (
     INTERRUPTED,
     Contents,
     send,
     verify,
 )
-from nuntwist.cli.classic_client import (
-    RemoteNode,
-    word,
-)
-from nuntwist.cli.files.backup_folder import BackupFolder
-from nuntwist.cli.files.backups import FileRestore, name_missing
-from nuntwist.cli.offline_restore import check_disk_space, data_directory, restoring_node
-from nuntwist.cli.output import CliError, interruptible, say, shown
-from nuntwist.cli.replaced import (
+from nuntwist.cli.backups.files import FileRestore, name_missing
+from nuntwist.cli.backups.files_folder import BackupFolder
+from nuntwist.cli.backups.offline_restore import check_disk_space, data_directory, restoring_node
+from nuntwist.cli.backups.replaced import (
     ReplacedData,
     options_to_undo,
     require_space_beside_copy,
     stopped_node,
 )
+from nuntwist.cli.classic_client import (
+    RemoteNode,
+    word,
+)
+from nuntwist.cli.output import CliError, interruptible, say, shown
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
 from nuntwist.errors import counted
 from nuntwist.features.backups.references import References

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from nuntwist.cli import offline_restore, replaced
-from nuntwist.cli.files.backup_folder import BackupFolder
+from nuntwist.cli.backups import offline_restore, replaced
+from nuntwist.cli.backups.files_folder import BackupFolder
 from nuntwist.cli.output import CliError, interruptible
 from nuntwist.features.files.stores import NoRoom
 from nuntwist.testing import MemoryNode
@@ -226,7 +226,7 @@ def test_an_interrupted_copy_does_not_advise_discarding_the_data(
         with interruptible("Interrupted."):
             raise KeyboardInterrupt
 
-    monkeypatch.setattr("nuntwist.cli.replaced.write_copy", write_copy)
+    monkeypatch.setattr("nuntwist.cli.backups.replaced.write_copy", write_copy)
     assert run(*A, "restore", "--force", "x").err == "Interrupted.\n"
     assert (order(node), list(place.iterdir())) == ("new", [])
 
@@ -258,7 +258,7 @@ def test_a_restore_with_an_unknown_outcome_leaves_its_copy(
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("nuntwist.cli.archive_transfer._commit", interrupt)
+    monkeypatch.setattr("nuntwist.cli.backups.archive_transfer._commit", interrupt)
     outcome = run(*A, "restore", "--force", "x")
     assert (outcome.status, len(instructions(outcome.out))) == (1, 1)
     assert list(place.glob("*/data.nun"))

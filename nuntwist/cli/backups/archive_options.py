@@ -4,8 +4,8 @@ from typing import Final
 
 import click
 
+from nuntwist.cli.backups.files_folder import FOLDER_NAME
 from nuntwist.cli.classic_client import word
-from nuntwist.cli.files.backup_folder import FOLDER_NAME
 
 DISCARD: Final = "--discard-replaced"
 

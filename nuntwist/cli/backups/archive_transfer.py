@@ -18,16 +18,16 @@ import click
 import msgspec
 
 from nuntwist.base.log_entry import KEY, VALUE, LogEntry
-from nuntwist.cli.archive_files import (
+from nuntwist.cli.backups.archive_files import (
     reading,
 )
+from nuntwist.cli.backups.files import FileRestore
 from nuntwist.cli.classic_client import (
     RemoteNode,
     batches,
     begins_with,
     split_replies,
 )
-from nuntwist.cli.files.backups import FileRestore
 from nuntwist.cli.output import (
     CliError,
     complain,

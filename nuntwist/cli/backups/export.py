@@ -6,15 +6,15 @@ from collections.abc import Iterator
 import click
 
 from nuntwist.base.log_entry import KEY, LogEntry
-from nuntwist.cli.archive_files import (
+from nuntwist.cli.backups.archive_files import (
     S3,
     writing,
 )
-from nuntwist.cli.archive_options import (
+from nuntwist.cli.backups.archive_options import (
     databases_option,
     replace_option,
 )
-from nuntwist.cli.archive_transfer import (
+from nuntwist.cli.backups.archive_transfer import (
     fetch,
     print_summary,
 )

@@ -23,26 +23,26 @@ import click
 from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation, postgres_location
 from nuntwist.base.addresses import is_postgresql
 from nuntwist.base.flushing import flush_to_disk, sync_directory
-from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_postgres_extra
-from nuntwist.cli.app.copy_target import empty_directory, require_unused_target
-from nuntwist.cli.archive_files import INCOMPLETE, S3, file_errors, reading
-from nuntwist.cli.archive_options import DISCARD, discard_option
-from nuntwist.cli.archive_transfer import send, time_of_backup, verify
-from nuntwist.cli.backup import make_backup
-from nuntwist.cli.classic_client import RemoteNode
-from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
-from nuntwist.cli.files.backups import FileRestore
-from nuntwist.cli.offline_restore import (
+from nuntwist.cli.backups import accounts
+from nuntwist.cli.backups.archive_files import INCOMPLETE, S3, file_errors, reading
+from nuntwist.cli.backups.archive_options import DISCARD, discard_option
+from nuntwist.cli.backups.archive_transfer import send, time_of_backup, verify
+from nuntwist.cli.backups.backup import make_backup
+from nuntwist.cli.backups.copy_target import empty_directory, require_unused_target
+from nuntwist.cli.backups.files import FileRestore
+from nuntwist.cli.backups.files_folder import FOLDER_NAME, BackupFolder
+from nuntwist.cli.backups.offline_restore import (
     as_owner_of,
     check_disk_space,
     data_directory,
     give_to_owner_of,
 )
+from nuntwist.cli.backups.replaced import ARCHIVE, ReplacedData, options_to_undo
+from nuntwist.cli.backups.restore_check import check_in_subprocess, has_node_started
+from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, interruptible, printable, remark, say
-from nuntwist.cli.replaced import ARCHIVE, ReplacedData, options_to_undo
-from nuntwist.cli.restore_check import check_in_subprocess, has_node_started
 from nuntwist.cli.text_input import STANDARD
 from nuntwist.errors import NodeError
 from nuntwist.features.backups.references import References
@@ -59,7 +59,7 @@ from nuntwist.programs.serve.restore_request import (
 from nuntwist.server.children import record
 from nuntwist.settings import DATA_FOLDER
 from nuntwist.storage.data_directory import LOCK_NAME, DiskFiles, is_lock_held, make_directory
-lazy from nuntwist.cli.app.postgres_restore import restore_into_postgres
+lazy from nuntwist.cli.backups.postgres_restore import restore_into_postgres
 
 ACCOUNTS: Final = "accounts.zip"
 MODE: Final = "force-keep-rules"

@@ -21,7 +21,7 @@ from typing import Any, Final
 lazy from twisted.internet.defer import execute
 
 from nuntwist.base.log_entry import ADMIN_ID, NO_EPOCH, stamp_milliseconds
-from nuntwist.cli.archive_files import file_errors, scratch_directory
+from nuntwist.cli.backups.archive_files import file_errors, scratch_directory
 from nuntwist.cli.output import CliError, printable
 from nuntwist.cluster.hard_state import FILE_NAME, HardState, NodeIdentity
 from nuntwist.config import NodeConfig, make_config
@@ -29,13 +29,13 @@ from nuntwist.errors import NodeError
 from nuntwist.storage.data_directory import DiskFiles, MemoryFiles
 
 # These load Twisted, for which a restore beside a running node has no memory.
-lazy from nuntwist.cli.plugin_storage import open_plugin_storage
+lazy from nuntwist.cli.backups.plugin_storage import open_plugin_storage
 lazy from nuntwist.interfaces import IStorageKind
 lazy from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
 lazy from nuntwist.plugin_loading import find_plugin
 lazy from nuntwist.storage.snapshots.stores.kinds import S3, make_copy
 
-_PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.restore_check")
+_PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.backups.restore_check")
 _RECIPE: Final = '"Restore a lost volume" in docs/operations/lost-volume.md'
 _CHECKER_ID: Final = 1
 """The node id that a plugin sees. It may store the id, so a repeated check needs the same one."""

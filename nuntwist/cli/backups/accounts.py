@@ -23,7 +23,7 @@ import click
 from nuntwist.accounts.config import DATA_FILES, SECRET_FILE, SQLITE_FILE, PostgresLocation
 from nuntwist.base.flushing import flush_to_disk, sync_directory
 from nuntwist.cli.accounts import store
-from nuntwist.cli.archive_files import file_errors, reading, scratch_directory, writing
+from nuntwist.cli.backups.archive_files import file_errors, reading, scratch_directory, writing
 from nuntwist.cli.output import CliError, printable, remark, say, shown
 from nuntwist.cli.text_input import STANDARD
 from nuntwist.storage.data_directory import make_directory

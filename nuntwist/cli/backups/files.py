@@ -15,8 +15,8 @@ from itertools import groupby
 from secrets import token_hex
 from typing import Final, override
 
+from nuntwist.cli.backups.files_folder import FOLDER_NAME, BackupFolder, is_intact
 from nuntwist.cli.classic_client import RemoteNode, batches, split_replies, word
-from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder, is_intact
 from nuntwist.cli.output import CliError, complain, progress, remark, shown
 from nuntwist.errors import NodeError, counted
 from nuntwist.features.backups.references import Reference, References

@@ -10,12 +10,12 @@ from unittest.mock import Mock
 import pytest
 
 from nuntwist.accounts.config import PENDING
-from nuntwist.cli import restore_check
-from nuntwist.cli.app import backup
-from nuntwist.cli.archive_transfer import Contents
+from nuntwist.cli.backups import application as backup
+from nuntwist.cli.backups import requested_restore as restore
+from nuntwist.cli.backups import restore_check
+from nuntwist.cli.backups.archive_transfer import Contents
+from nuntwist.cli.backups.replaced import ARCHIVE
 from nuntwist.cli.output import CliError
-from nuntwist.cli.replaced import ARCHIVE
-from nuntwist.cli.serve import restore
 from nuntwist.programs.serve.restore_request import DISCARD_REPLACED, RestoreRequest
 
 
@@ -40,7 +40,7 @@ def requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RestoreRequest
     monkeypatch.delenv("ACCOUNTS_DATA", raising=False)
     for name in ("signal", "time_of_backup"):
         monkeypatch.setattr(restore, name, Mock())
-    monkeypatch.setattr("nuntwist.cli.accounts.backup.unpack", Mock())
+    monkeypatch.setattr("nuntwist.cli.backups.accounts.unpack", Mock())
     monkeypatch.setattr(backup, "_link_files", Mock())
     monkeypatch.setattr(restore, "verify", lambda *_: Contents("empty"))
     monkeypatch.setattr(restore, "replaced_databases", lambda *_: ["app"])

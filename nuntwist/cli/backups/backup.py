@@ -11,30 +11,36 @@ from contextlib import ExitStack, nullcontext, suppress
 import click
 
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.cli.archive_files import (
+from nuntwist.cli.backups.archive_files import (
     INCOMPLETE,
     exists,
     remove_incomplete,
     writing,
 )
-from nuntwist.cli.archive_options import (
+from nuntwist.cli.backups.archive_options import (
     databases_option,
     folder_option,
     replace_option,
 )
-from nuntwist.cli.archive_transfer import (
+from nuntwist.cli.backups.archive_transfer import (
     INTERRUPTED,
     fetch,
     print_summary,
 )
+from nuntwist.cli.backups.files import FileBackup, name_missing
+from nuntwist.cli.backups.files_folder import FOLDER_NAME, BackupFolder
+from nuntwist.cli.backups.offline_restore import data_directory
+from nuntwist.cli.backups.replaced import (
+    ReplacedData,
+    bucket_of,
+    options_to_undo,
+    stopped_node,
+    write_copy,
+)
 from nuntwist.cli.classic_client import (
     RemoteNode,
 )
-from nuntwist.cli.files.backup_folder import FOLDER_NAME, BackupFolder
-from nuntwist.cli.files.backups import FileBackup, name_missing
-from nuntwist.cli.offline_restore import data_directory
 from nuntwist.cli.output import CliError, complain, interruptible, remark, say, shown
-from nuntwist.cli.replaced import ReplacedData, bucket_of, options_to_undo, stopped_node, write_copy
 from nuntwist.cli.text_input import STANDARD
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.errors import NodeError, counted

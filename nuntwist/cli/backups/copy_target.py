@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Final
 
 from nuntwist.cli.accounts.store import served_directory
+from nuntwist.cli.backups.restore_check import describe_storage, time_of_snapshots
 from nuntwist.cli.output import CliError, printable
-from nuntwist.cli.restore_check import describe_storage, time_of_snapshots
 from nuntwist.config import make_config
 from nuntwist.programs.serve.restore_request import RestoreRequest
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.cli.archive_transfer import AT_ONCE
+from nuntwist.cli.backups.archive_transfer import AT_ONCE
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.archive_nodes import FILE, fresh, net, node
 from tests.support.memory_nodes.fake_node import Network, Run, is_refused, run

@@ -14,7 +14,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
-from nuntwist.cli.archive_files import (
+from nuntwist.cli.backups.archive_files import (
     S3,
     archives_beside,
     reading,

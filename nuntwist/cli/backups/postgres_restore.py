@@ -13,15 +13,15 @@ from pathlib import Path
 from typing import IO, Final
 
 from nuntwist.accounts.config import PostgresLocation, postgres_location
-from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_extra
-from nuntwist.cli.app.copy_target import require_unused_storage
-from nuntwist.cli.archive_files import file_errors, reading, scratch_directory
-from nuntwist.cli.archive_transfer import send, verify
-from nuntwist.cli.files.backup_folder import BackupFolder
-from nuntwist.cli.files.backups import FileRestore
-from nuntwist.cli.offline_restore import private_node
+from nuntwist.cli.backups import accounts
+from nuntwist.cli.backups.archive_files import file_errors, reading, scratch_directory
+from nuntwist.cli.backups.archive_transfer import send, verify
+from nuntwist.cli.backups.copy_target import require_unused_storage
+from nuntwist.cli.backups.files import FileRestore
+from nuntwist.cli.backups.files_folder import BackupFolder
+from nuntwist.cli.backups.offline_restore import private_node
 from nuntwist.cli.output import CliError, interruptible, say
 from nuntwist.config import make_config
 from nuntwist.errors import NodeError

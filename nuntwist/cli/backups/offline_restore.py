@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from nuntwist.base.flushing import sync_directory
 from nuntwist.cli.app.entrypoint import change_owner
+from nuntwist.cli.backups.disk_space import lack_of_space
 from nuntwist.cli.classic_client import STEP_SECONDS, RemoteNode
-from nuntwist.cli.disk_space import lack_of_space
 from nuntwist.cli.node_directory import node_directory
 from nuntwist.cli.output import CliError, printable
 from nuntwist.features.backups.validation import is_name

@@ -15,15 +15,13 @@ from typing import Final
 
 from nuntwist.accounts.config import PENDING, SQLITE_FILE
 from nuntwist.base.flushing import sync_directory
-from nuntwist.cli.accounts import backup as accounts
 from nuntwist.cli.accounts.store import served_directory
-from nuntwist.cli.app.backup import ACCOUNTS, MODE, other_bytes, restore_keys
-from nuntwist.cli.archive_files import reading
-from nuntwist.cli.archive_transfer import Contents, time_of_backup, verify
-from nuntwist.cli.classic_client import RemoteNode
-from nuntwist.cli.offline_restore import check_disk_space, data_directory, restoring_node
-from nuntwist.cli.output import remark, say
-from nuntwist.cli.replaced import (
+from nuntwist.cli.backups import accounts
+from nuntwist.cli.backups.application import ACCOUNTS, MODE, other_bytes, restore_keys
+from nuntwist.cli.backups.archive_files import reading
+from nuntwist.cli.backups.archive_transfer import Contents, time_of_backup, verify
+from nuntwist.cli.backups.offline_restore import check_disk_space, data_directory, restoring_node
+from nuntwist.cli.backups.replaced import (
     ARCHIVE,
     ReplacedData,
     bucket_of,
@@ -34,7 +32,9 @@ from nuntwist.cli.replaced import (
     stopped_node,
     write_copy,
 )
-from nuntwist.cli.restore_check import refuse_used_storage
+from nuntwist.cli.backups.restore_check import refuse_used_storage
+from nuntwist.cli.classic_client import RemoteNode
+from nuntwist.cli.output import remark, say
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
