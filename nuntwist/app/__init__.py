@@ -24,7 +24,7 @@ These modules load an application:
 - ``environment``    the working directory and the variables that its code sees
 
 The application process imports this package too. To keep that process small, the exported classes
-import the node's sessions and operations only for type checking.
+import the node's sessions and operations lazily.
 """
 
 from nuntwist.app.application import App

@@ -1,6 +1,6 @@
 """The ``db`` of an ``async`` job: the Twisted client, with its requests run by its own node."""
 
-from typing import TYPE_CHECKING, Unpack
+from typing import Unpack
 
 from twisted.internet.defer import Deferred
 
@@ -12,9 +12,7 @@ from nuntwist.app.execution.scheduling import (
 )
 from nuntwist.client import twisted
 from nuntwist.client.calls.options import Timed
-
-if TYPE_CHECKING:
-    from nuntwist.features.plugins.in_process.local_driver import LocalDriver
+lazy from nuntwist.features.plugins.in_process.local_driver import LocalDriver
 
 
 class JobDatabase(twisted.Database):

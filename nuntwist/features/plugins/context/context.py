@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Mapping
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any, Final, TypedDict, Unpack, override
+from typing import Any, Final, TypedDict, Unpack, override
 
 from twisted.logger import Logger
 
@@ -26,12 +26,10 @@ from nuntwist.model.access.policy import Action, Principal
 from nuntwist.model.jobs import Header, header_of
 from nuntwist.model.json_values import key_of, version_of
 from nuntwist.model.queries.query import Selection
-
-if TYPE_CHECKING:
-    from nuntwist.core.operations.reads import Reads
-    from nuntwist.core.operations.writes.validators import Validators
-    from nuntwist.core.sessions.session import Session
-    from nuntwist.features.plugins.context.staged_writes import StagedWrites
+lazy from nuntwist.core.operations.reads import Reads
+lazy from nuntwist.core.operations.writes.validators import Validators
+lazy from nuntwist.core.sessions.session import Session
+lazy from nuntwist.features.plugins.context.staged_writes import StagedWrites
 
 REPEAT_MS: Final = 100
 """The milliseconds after which a client should retry a call that failed because an index was still

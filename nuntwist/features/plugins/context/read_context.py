@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Unpack, overload
 
 from msgspec import Raw
+lazy from twisted.internet.defer import Deferred
 
 from nuntwist.base.log_entry import VALUE, LogEntry
 from nuntwist.client import mistakes
@@ -21,13 +22,9 @@ from nuntwist.model.access.policy import Action, Principal
 from nuntwist.model.access.rules.parser import rules_of
 from nuntwist.model.json_values import check_length, completed_pattern, key_of, parsed, to_json
 from nuntwist.model.queries.query import Selection
-
-if TYPE_CHECKING:
-    from twisted.internet.defer import Deferred
-
-    from nuntwist.core.operations.reads import Reads
-    from nuntwist.core.sessions.session import Session
-    from nuntwist.features.plugins.context.staged_writes import RequiredAction, StagedWrites
+lazy from nuntwist.core.operations.reads import Reads
+lazy from nuntwist.core.sessions.session import Session
+lazy from nuntwist.features.plugins.context.staged_writes import RequiredAction, StagedWrites
 
 MAX_READS: Final = 10_000
 """The maximum number of keys that one call may read. If a query needs an index that does not exist
