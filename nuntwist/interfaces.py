@@ -12,10 +12,9 @@
 :mod:`nuntwist.testing` has a conformance suite for each of the last four. Methods are called in
 the reactor's thread, unless they say otherwise.
 
-A ``LogEntry`` is a plain tuple ``(value, version, index, stamp, kind, database_id, key)``. The key
-and the value are any bytes; in the log, the value of a removal is None. All numbers in entries and
-snapshot headers fit a signed 64-bit integer, and only a version can be negative. The exception is
-``Epoch.origin``, which ranges from 0 to ``2**64 - 1``.
+The key and the value of a ``LogEntry`` are any bytes; in the log, the value of a removal is None.
+All numbers in entries and snapshot headers fit a signed 64-bit integer, and only a version can be
+negative. The exception is ``Epoch.origin``, which ranges from 0 to ``2**64 - 1``.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence

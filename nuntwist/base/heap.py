@@ -30,7 +30,7 @@ def tune_heap() -> None:
     """Configure the collector, and allow freezing. Only the owner of the process may call this."""
     global _may_freeze
     _may_freeze = True
-    # Young generations are collected less often, because every write creates a tuple.
+    # Young generations are collected less often, because every request creates objects.
     # The middle generation stays near 100,000 objects, because visiting 400,000 takes over 100 ms.
     # With the defaults, full collections also take over 100 ms while 7,000 clients connect.
     gc.set_threshold(20_000, 4, 200)

@@ -17,16 +17,10 @@ from nuntwist.base.limits import UNLIMITED, DatabaseUsage, Memory, Quota
 from nuntwist.base.log_entry import (
     ADMIN_ID,
     CREATE_DATABASE,
-    DATABASE,
     DROP_DATABASE,
-    INDEX,
-    KEY,
-    KIND,
     NAME_DATABASE,
     REMOVE,
     SET,
-    STAMP,
-    VALUE,
     LogEntry,
 )
 from nuntwist.model.database import TOKEN_KEY, StoredDatabase, local_entry
@@ -64,7 +58,7 @@ class Catalogue:
 
     def apply(self, entry: LogEntry) -> None:
         """Apply a log entry while no client uses the databases, as during recovery."""
-        kind = entry[KIND]
+        kind = entry.kind
         if kind == CREATE_DATABASE:
             self.create(entry).key_index.discard()
         elif kind == DROP_DATABASE:
@@ -72,21 +66,21 @@ class Catalogue:
         elif kind == NAME_DATABASE:
             self.name_staged(entry)
         elif kind in (SET, REMOVE):
-            database = self.by_id.get(entry[DATABASE])
+            database = self.by_id.get(entry.database_id)
             if database is not None:
                 database.store(entry)
-                if entry[VALUE] is None:
+                if entry.value is None:
                     database.purge(entry)
 
     def create(self, entry: LogEntry) -> StoredDatabase:
         """Apply a CREATE_DATABASE entry, which also holds the database's token."""
-        strategy, _, token = (entry[VALUE] or b"none ").partition(b" ")
-        database = self.restore(entry[DATABASE], entry[KEY], strategy)
-        index = entry[INDEX]
-        stamp = entry[STAMP]
-        database.store((token, 0, index, stamp, SET, database.number, TOKEN_KEY))
-        if not entry[KEY].startswith(STAGED):
-            self._list(entry[KEY], index, stamp)
+        strategy, _, token = (entry.value or b"none ").partition(b" ")
+        database = self.restore(entry.database_id, entry.key, strategy)
+        index = entry.index
+        stamp = entry.stamp
+        database.store(LogEntry(token, 0, index, stamp, SET, database.number, TOKEN_KEY))
+        if not entry.key.startswith(STAGED):
+            self._list(entry.key, index, stamp)
         return database
 
     def restore(self, number: int, name: bytes, strategy: bytes) -> StoredDatabase:
@@ -100,7 +94,7 @@ class Catalogue:
 
     def drop(self, entry: LogEntry) -> StoredDatabase | None:
         """Apply a DROP_DATABASE entry, and return the dropped database."""
-        return self._remove(entry[DATABASE], entry[KEY])
+        return self._remove(entry.database_id, entry.key)
 
     def _remove(self, number: int, name: bytes) -> StoredDatabase | None:
         database = self.by_id.pop(number, None)
@@ -117,14 +111,14 @@ class Catalogue:
 
         :return: the database that had the name, which is dropped.
         """
-        name = entry[KEY]
-        before = self._remove(int(entry[VALUE]), name) if entry[VALUE] else None
-        database = self.by_id.get(entry[DATABASE])
+        name = entry.key
+        before = self._remove(int(entry.value), name) if entry.value else None
+        database = self.by_id.get(entry.database_id)
         if database is not None:
             database.name = name
-            database.last_index = max(database.last_index, entry[INDEX])
+            database.last_index = max(database.last_index, entry.index)
             self.by_name[name] = database
-            self._list(name, database.number, entry[STAMP])
+            self._list(name, database.number, entry.stamp)
             for view in self.admin.scans:
                 view.exclude(name)
         return before
@@ -141,7 +135,7 @@ class Catalogue:
         """Whether ``$admin`` has a key that lists the database ``name`` with the id ``number``. The
         log index of such a key equals the id of its database."""
         entry = self.admin.find(name)
-        return entry is not None and entry[INDEX] == number
+        return entry is not None and entry.index == number
 
     def loaded(self) -> None:
         """Rebuild ``by_name`` after loading snapshots and replaying the log. A snapshot can
@@ -163,4 +157,4 @@ class Catalogue:
             database.usage.move_to(self.memory)
 
     def _list(self, name: bytes, index: int, stamp: int) -> None:
-        self.admin.store((NAMED, 0, index, stamp, SET, ADMIN_ID, name))
+        self.admin.store(LogEntry(NAMED, 0, index, stamp, SET, ADMIN_ID, name))

@@ -12,7 +12,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.base.log_entry import STAMP, LogEntry, StampClock
+from nuntwist.base.log_entry import LogEntry, StampClock
 from nuntwist.base.metrics import Counters
 
 AHEAD: Final = 10_000 << 16
@@ -46,7 +46,7 @@ class ForeignStamps:
                 self._is_ahead = False
                 self._logger.info("the clocks of the primary and of this node agree again")
             return
-        self._counters.stamps_ahead += sum(entry[STAMP] > latest for entry in entries)
+        self._counters.stamps_ahead += sum(entry.stamp > latest for entry in entries)
         if not self._is_ahead:
             self._is_ahead = True
             self._logger.warn(

@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 from nuntwist.base.heap import permanent_dicts
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY, DatabaseUsage
-from nuntwist.base.log_entry import ADMIN_ID, INDEX, KEY, SET, STAMP, VALUE, LogEntry
+from nuntwist.base.log_entry import ADMIN_ID, SET, LogEntry
 from nuntwist.model.expired_responses import EXPIRED_PREFIX, ExpiredResponses
 from nuntwist.model.file_records import FILE_PREFIX, StoredFiles, named_file
 from nuntwist.model.jobs import NO_HOLD, JobHold, StoredJobs
@@ -241,7 +241,7 @@ class StoredDatabase:
     def value(self, key: bytes) -> bytes | None:
         """The value of a key; None if it has none."""
         entry = self.find(key)
-        return None if entry is None else entry[VALUE]
+        return None if entry is None else entry.value
 
     def file_of(self, key: bytes) -> str | None:
         """Return the id of the file that a key has; None if it has none."""
@@ -263,7 +263,7 @@ class StoredDatabase:
 
         :return: the entry or tombstone that the key had before.
         """
-        key = entry[KEY]
+        key = entry.key
         shard_number = hash(key) & MASK
         shard = self.shards[shard_number]
         old = shard.get(key)
@@ -273,8 +273,8 @@ class StoredDatabase:
         self.key_index.on_change(key, old, entry)
         is_special = key[:1] == b"$"
         self.usage.note(old, entry, is_special and key.startswith(SERVER_PREFIXES))
-        if entry[INDEX] > self.last_index:
-            self.last_index = entry[INDEX]
+        if entry.index > self.last_index:
+            self.last_index = entry.index
         if is_special:
             self._index_special(key, old, entry)
         return old
@@ -291,7 +291,7 @@ class StoredDatabase:
         self.key_index.discard()
         ordinary = []
         for entry in entries:
-            key = entry[KEY]
+            key = entry.key
             if key[:1] == b"$":
                 self.store(entry)
             else:
@@ -301,11 +301,11 @@ class StoredDatabase:
 
     def purge(self, tombstone: LogEntry) -> None:
         """Remove a tombstone, unless the key was set again."""
-        shard = self.shards[hash(tombstone[KEY]) & MASK]
-        if shard.get(tombstone[KEY]) is tombstone:
-            del shard[tombstone[KEY]]
-            if not tombstone[KEY].startswith(RESPONSES_PREFIX):
-                self.removed_stamp = max(self.removed_stamp, tombstone[STAMP])
+        shard = self.shards[hash(tombstone.key) & MASK]
+        if shard.get(tombstone.key) is tombstone:
+            del shard[tombstone.key]
+            if not tombstone.key.startswith(RESPONSES_PREFIX):
+                self.removed_stamp = max(self.removed_stamp, tombstone.stamp)
 
     def forget(self, key: bytes) -> None:
         """Remove a key without a REMOVE log entry, and so without a tombstone."""
@@ -324,14 +324,14 @@ class StoredDatabase:
         return [
             entry
             for entry in self.shards[shard_number].values()
-            if entry[VALUE] is not None and entry[INDEX] > 0
+            if entry.value is not None and entry.index > 0
         ]
 
     @property
     def job_hold(self) -> JobHold:
         """Which jobs wait for the admin."""
         marker = self.find(JOBS_HELD_KEY)
-        return NO_HOLD if marker is None or marker[VALUE] is None else JobHold.of(marker)
+        return NO_HOLD if marker is None or marker.value is None else JobHold.of(marker)
 
     def count_held_jobs(self) -> int:
         """Return the number of jobs that wait for the admin."""
@@ -388,16 +388,16 @@ class StoredDatabase:
     def index_of(self, key: bytes) -> int:
         """Return the log index of a key's entry or tombstone; 0 if there is none."""
         entry = self.find(key)
-        return 0 if entry is None else entry[INDEX]
+        return 0 if entry is None else entry.index
 
     def _index_special(self, key: bytes, old: LogEntry | None, entry: LogEntry) -> None:
-        value = entry[VALUE]
+        value = entry.value
         if key.startswith(LINK_PREFIX):
             links = self.links or LinkState()
-            links.update(key, None if old is None else old[VALUE], value)
+            links.update(key, None if old is None else old.value, value)
             self.links = links if links.size else None
         elif key.startswith(PERMISSION_PREFIX):
-            self.access_index = max(self.access_index, entry[INDEX])
+            self.access_index = max(self.access_index, entry.index)
             self.permissions.pop(key[len(PERMISSION_PREFIX) :], None)
             if value is not None:
                 self.permissions[key[len(PERMISSION_PREFIX) :]] = value
@@ -417,7 +417,7 @@ class StoredDatabase:
         elif key.startswith(FILE_PREFIX):
             self.files.update(key, value)
         elif key.startswith(_OF_ACCESS):
-            self.access_index = max(self.access_index, entry[INDEX])
+            self.access_index = max(self.access_index, entry.index)
             if key == RULES_KEY:
                 self.rules = value
 
@@ -471,4 +471,4 @@ _CONTENT = frozenset(StoredDatabase.__slots__) - {
 
 def local_entry(database: StoredDatabase, key: bytes, value: bytes, version: int) -> LogEntry:
     """An entry that exists on this node only: it is neither logged nor replicated."""
-    return (value, version, 0, 0, SET, database.number, key)
+    return LogEntry(value, version, 0, 0, SET, database.number, key)

@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 from msgspec import DecodeError, Struct, field, json, structs
 from sortedcontainers import SortedList
 
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.log_throttle import LogThrottle
 
 type Processes = tuple[tuple[int, str], ...]
@@ -89,7 +89,7 @@ _UNREADABLE: Final = Header(name="", due=0, error="the job cannot be read", has_
 
 def header_of(entry: LogEntry) -> Header:
     """Return the header of a job. A malformed job, as from an import, counts as failed."""
-    value = entry[VALUE] or b""
+    value = entry.value or b""
     try:
         return _decode_header(value[: value.find(b"\t")])
     except DecodeError, UnicodeDecodeError, RecursionError:
@@ -116,11 +116,11 @@ class JobHold(NamedTuple):
     @classmethod
     def of(cls, marker: LogEntry) -> JobHold:
         """Return the hold that a marker stores."""
-        found = _HOLD.fullmatch(marker[VALUE] or b"")
+        found = _HOLD.fullmatch(marker.value or b"")
         if found is None:
-            return cls(marker[INDEX])
+            return cls(marker.index)
         index = int(found[2])
-        return cls(marker[INDEX], index) if found[1] == b"copy" else cls(index)
+        return cls(marker.index, index) if found[1] == b"copy" else cls(index)
 
     def marker_of_copy(self) -> bytes:
         """Return the value of the marker that replaces this hold in a copied data directory."""
@@ -170,10 +170,10 @@ class StoredJobs(dict[bytes, LogEntry]):
 
     def apply(self, entry: LogEntry) -> None:
         """Apply the log entry that stores, replaces or removes a job."""
-        key = entry[KEY]
+        key = entry.key
         if key in self:
             self._remove(key)
-        if entry[VALUE] is None:
+        if entry.value is None:
             return
         header = header_of(entry)
         group = JobGroup.of(header)
@@ -181,7 +181,7 @@ class StoredJobs(dict[bytes, LogEntry]):
         self.sorted_keys.add(key)
         if group not in self.groups:
             self.groups[group] = SortedList()
-        self.groups[group].add((header.due, entry[INDEX], key))
+        self.groups[group].add((header.due, entry.index, key))
         self.by_address[header.charged_address] += 1
 
     def count_before(self, index: int) -> int:
@@ -198,7 +198,7 @@ class StoredJobs(dict[bytes, LogEntry]):
         header = header_of(entry)
         group = JobGroup.of(header)
         self.sorted_keys.remove(key)
-        self.groups[group].remove((header.due, entry[INDEX], key))
+        self.groups[group].remove((header.due, entry.index, key))
         if not self.groups[group]:
             del self.groups[group]
         self.by_address[header.charged_address] -= 1

@@ -15,7 +15,7 @@ from typing import Annotated, Any, Final, TypedDict
 from msgspec import Meta, MsgspecError, Raw, Struct, defstruct, json
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, STAMP, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import EXPIRED, LogEntry
 from nuntwist.errors import CommandError, ErrorKind, shorten
 from nuntwist.model.database import CONNECTIONS_KEY, is_secret
 from nuntwist.model.json_limits import DEEPEST, SHORT, is_within_limits, may_have_long_exponent
@@ -146,22 +146,22 @@ def to_json(text: bytes) -> bytes:
 
 def fields_of(entry: LogEntry) -> bytes:
     """Encode the JSON fields ``value`` and ``version`` of an entry, without braces."""
-    value = HIDDEN if is_secret(entry[KEY]) else entry[VALUE] or b""
+    value = HIDDEN if is_secret(entry.key) else entry.value or b""
     return b'"value":%b,"version":"%b"' % (to_json(value), version_of(entry))
 
 
 def encode_entry(entry: LogEntry) -> bytes:
     """Return a key with its value and version, or its removal, as a JSON object."""
-    value = entry[VALUE]
+    value = entry.value
     if value is None:
-        reason = b"expired" if entry[VERSION] == EXPIRED else b"removed"
-        return b'{"key":%b,"removed":true,"reason":"%b"}' % (encode_key(entry[KEY]), reason)
-    return _encode(entry) if len(value) + len(entry[KEY]) <= _SHARED else _encode.__wrapped__(entry)
+        reason = b"expired" if entry.version == EXPIRED else b"removed"
+        return b'{"key":%b,"removed":true,"reason":"%b"}' % (encode_key(entry.key), reason)
+    return _encode(entry) if len(value) + len(entry.key) <= _SHARED else _encode.__wrapped__(entry)
 
 
 @lru_cache(maxsize=1_024)
 def _encode(entry: LogEntry) -> bytes:
-    return b'{"key":%b,%b}' % (encode_key(entry[KEY]), fields_of(entry))
+    return b'{"key":%b,%b}' % (encode_key(entry.key), fields_of(entry))
 
 
 def encode_key(key: bytes) -> bytes:
@@ -333,10 +333,10 @@ def version_of(entry: LogEntry) -> bytes:
 
     It includes the timestamp, because a log index can be reused after a failover.
     """
-    if entry[KEY] == CONNECTIONS_KEY:
+    if entry.key == CONNECTIONS_KEY:
         # `$connections` is local to each node and not logged, so its value serves as its version.
-        return b"0-%b" % (entry[VALUE] or b"")
-    return b"%d-%x" % (entry[INDEX], entry[STAMP] or entry[VERSION])
+        return b"0-%b" % (entry.value or b"")
+    return b"%d-%x" % (entry.index, entry.stamp or entry.version)
 
 
 def check_length(limits: Limits, pattern: bytes) -> None:

@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol, override
 from sortedcontainers import SortedList
 
 from nuntwist.base.heap import freeze_heap
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.model.prefixes import PrefixLengths
 from nuntwist.model.ranges import NEXT, Ranges
 
@@ -209,8 +209,8 @@ class KeyIndex(SortedIndex):
         call for an overwrite if no observers (``followers``) are registered."""
         if key.startswith(self._left_out):
             return
-        old = None if old is None or old[VALUE] is None else old
-        new = None if new is None or new[VALUE] is None else new
+        old = None if old is None or old.value is None else old
+        new = None if new is None or new.value is None else new
         if (old is None) != (new is None):
             waiting = self._waiting
             if self.is_complete or hash(key) % len(self._shards) < self._covered:
@@ -270,8 +270,8 @@ class KeyIndex(SortedIndex):
             self._covered += 1
             for start in range(0, len(entries), 2 * BATCH):
                 for entry in entries[start : start + 2 * BATCH]:
-                    key = entry[KEY]
-                    if entry[VALUE] is not None and not key.startswith(self._left_out):
+                    key = entry.key
+                    if entry.value is not None and not key.startswith(self._left_out):
                         buckets[bisect(bounds, key)].append(key)
                 yield None
             self._freeze_if_grown(sum(map(len, buckets)))

@@ -11,7 +11,7 @@ import re
 from collections import OrderedDict
 from typing import Final, NamedTuple
 
-from nuntwist.base.log_entry import EXPIRED, KEY, VERSION, LogEntry
+from nuntwist.base.log_entry import EXPIRED, LogEntry
 
 MAX_DISOWNED: Final = 4_096
 """How many disowned keys a database remembers. Only a client that was disconnected at the time
@@ -83,8 +83,8 @@ class Lifetimes:
 
     def of(self, entry: LogEntry | None) -> StoredLifetime | None:
         """The lifetime of an entry; None if it is permanent."""
-        found = None if entry is None else self.by_key.get(entry[KEY])
-        return found if found and entry and found.version == entry[VERSION] else None
+        found = None if entry is None else self.by_key.get(entry.key)
+        return found if found and entry and found.version == entry.version else None
 
     def was_disowned(self, name: bytes, key: bytes) -> bool:
         """Whether a key has recently been disowned from the session with this name."""
@@ -101,7 +101,7 @@ class Lifetimes:
         self.former_owner = b""
         if old is not None and old.owner:
             self._remove_from_owner(key, old)
-            has_expired = entry is None or entry[VERSION] == EXPIRED
+            has_expired = entry is None or entry.version == EXPIRED
             if not has_expired and (new is None or new.name != old.name):
                 self._disown(key, old)
         if new is None:

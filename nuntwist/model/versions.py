@@ -5,7 +5,7 @@ version. A new key is stored with N+1. An existing key of version C is stored wi
 if N is -1. If the result is not above C, the write conflicts, and the database's strategy decides.
 """
 
-from nuntwist.base.log_entry import IN_RESOLUTION, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import IN_RESOLUTION, LogEntry
 from nuntwist.errors import CommandError
 from nuntwist.model.database import TOMBSTONE_VERSION
 
@@ -19,9 +19,9 @@ version. It is so far below ``VERSION_MAX`` that adding one per write can never 
 
 def version_of(entry: LogEntry | None) -> int:
     """The version of a key: -1 if it does not exist, -2 if it is in conflict resolution."""
-    if entry is None or entry[VALUE] is None:
+    if entry is None or entry.value is None:
         return TOMBSTONE_VERSION
-    return entry[VERSION]
+    return entry.version
 
 
 def refuse_jump(current: int, asked: int) -> None:

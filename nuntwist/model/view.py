@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 from zlib import crc32
 
-from nuntwist.base.log_entry import ADMIN_ID, INDEX, KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import ADMIN_ID, LogEntry
 from nuntwist.model.catalogue import Catalogue
 from nuntwist.model.database import MASK, SHARDS, StoredDatabase
 
@@ -48,15 +48,15 @@ class View:
 
     def before_replace(self, shard_number: int, old: LogEntry | None) -> None:
         """Keep an entry that is about to be replaced, if the view still needs it."""
-        if old is None or not 0 < old[INDEX] <= self.index or old[VALUE] is None:
+        if old is None or not 0 < old.index <= self.index or old.value is None:
             return
         if shard_number not in self._read_shards:
-            self._saved[shard_number].setdefault(old[KEY], old)
+            self._saved[shard_number].setdefault(old.key, old)
 
     def before_clear(self, shard_number: int) -> None:
         """Keep the entries of a shard that is about to be emptied."""
         if shard_number not in self._read_shards:
-            current = {entry[KEY]: entry for entry in self._still_there(shard_number)}
+            current = {entry.key: entry for entry in self._still_there(shard_number)}
             self._saved[shard_number] = {**current, **self._saved[shard_number]}
 
     def exclude(self, key: bytes) -> None:
@@ -69,7 +69,7 @@ class View:
         self._read_shards.add(shard_number)
         entries = self._still_there(shard_number)
         if saved := self._saved.pop(shard_number, None):
-            entries = [entry for entry in entries if entry[KEY] not in saved]
+            entries = [entry for entry in entries if entry.key not in saved]
             entries += filter(None, saved.values())
         return entries
 
@@ -86,7 +86,7 @@ class View:
                 map(dict.get, map(self._saved.__getitem__, numbers), keys, found, strict=True)
             )
         return [
-            entry if entry and entry[VALUE] is not None and 0 < entry[INDEX] <= last else None
+            entry if entry and entry.value is not None and 0 < entry.index <= last else None
             for entry in found
         ]
 
@@ -100,7 +100,7 @@ class View:
         return [
             entry
             for entry in self.database.shards[shard_number].values()
-            if 0 < entry[INDEX] <= last and entry[VALUE] is not None
+            if 0 < entry.index <= last and entry.value is not None
         ]
 
     def move(self, database: StoredDatabase) -> None:
@@ -120,9 +120,13 @@ def _entries_sum(entries: Sequence[LogEntry]) -> int:
     # values of two entries changes the sum.
     return sum(
         [
-            (2 * crc32(value or b"", crc32(key, len(key))) + 1)
-            * ((index * _BY_INDEX ^ stamp) + version * _BY_VERSION + database * _BY_DATABASE)
-            for value, version, index, stamp, _, database, key in entries
+            (2 * crc32(entry.value or b"", crc32(entry.key, len(entry.key))) + 1)
+            * (
+                (entry.index * _BY_INDEX ^ entry.stamp)
+                + entry.version * _BY_VERSION
+                + entry.database_id * _BY_DATABASE
+            )
+            for entry in entries
         ]
     )
 
@@ -143,7 +147,7 @@ def checksum_steps(catalogue: Catalogue, index: int) -> Iterator[int]:
                 if number == ADMIN_ID:
                     # Skip the keys that list databases. Only they have a database's id as their log
                     # index.
-                    entries = [entry for entry in entries if entry[INDEX] not in databases]
+                    entries = [entry for entry in entries if entry.index not in databases]
                 for start in range(0, len(entries), SLICE):
                     total = total + _entries_sum(entries[start : start + SLICE]) & _MASK
                     yield total

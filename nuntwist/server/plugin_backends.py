@@ -72,6 +72,17 @@ class _Backend:
         with suppress(StorageUnavailable), self.guarded("close"):
             self.original.close()
 
+    def _checked(self, entries: Sequence[LogEntry]) -> Sequence[LogEntry]:
+        """Return entries that the plugin has read; raise StartError if they have another type."""
+        first: object = entries[0] if entries else None
+        if not isinstance(first, LogEntry | None):
+            raise StartError(
+                f"The {self._label} has read a {type(first).__name__} instead of a LogEntry. Make"
+                " each entry with nuntwist.plugins.LogEntry(*row), and read its fields by name, as"
+                " in entry.value."
+            )
+        return entries
+
     def _give_up(self, call: str) -> None:
         self._is_given_up = True
         _logger.error("the node stops without waiting for {call}", call=call)
@@ -160,9 +171,12 @@ class PluginStorage(_Backend):
         database: Callable[[SnapshotHeader], None],
         entries: Callable[[Sequence[LogEntry]], None],
     ) -> Deferred[None]:
+        def add_entries(batch: Sequence[LogEntry]) -> None:
+            entries(self._checked(batch))
+
         async def load() -> None:
             with self._reading("load"):
-                await maybeDeferred(self.original.load, database, entries)
+                await maybeDeferred(self.original.load, database, add_entries)
 
         return Deferred.fromCoroutine(load())
 
@@ -266,6 +280,9 @@ class PluginOplog(_Backend, proxyForInterface(IOplog)):  # type: ignore[misc]  #
                 self._calls.failed(self._name, Failure(), "the process exits")
                 self._fatal(f"{method}() of the {self._label} has raised {error!r}")
             raise
+
+    def read(self, after: int) -> Iterator[Sequence[LogEntry]]:
+        return map(self._checked, self.original.read(after))
 
     def append(self, epoch: Epoch, entries: Sequence[LogEntry], committed: int = 0) -> None:
         self._change("append", epoch, entries, committed)

@@ -18,7 +18,7 @@ from itertools import repeat
 from typing import Any, Final
 from zlib import crc32
 
-from nuntwist.base.log_entry import KEY, SET, VALUE, Epoch, LogEntry
+from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.errors import CorruptData
 
 MAGIC: Final = b"NUNDATA\n"
@@ -153,11 +153,14 @@ class ArchiveWriter:
         """Encode a block of entries of the current database. Each entry must have a value."""
         if not entries:
             return b""
-        values, versions, indexes, stamps, _, _, keys = zip(*entries, strict=True)
-        texts = keys + values
+        texts = [entry.key for entry in entries] + [entry.value or b"" for entry in entries]
         count = len(entries)
         numbers = struct.pack(
-            _COLUMNS.format(count), *map(len, texts), *versions, *indexes, *stamps
+            _COLUMNS.format(count),
+            *map(len, texts),
+            *[entry.version for entry in entries],
+            *[entry.index for entry in entries],
+            *[entry.stamp for entry in entries],
         )
         self._count += count
         return self._block(ENTRY_BLOCK, b"".join((count.to_bytes(4, "little"), numbers, *texts)))
@@ -186,7 +189,7 @@ def archive_of(head: ArchiveHead, contents: Iterable[Iterable[LogEntry]]) -> Ite
         size = 0
         for entry in entries:
             block.append(entry)
-            size += len(entry[KEY]) + len(entry[VALUE] or b"")
+            size += len(entry.key) + len(entry.value or b"")
             if len(block) >= BLOCK_ENTRIES or size >= BLOCK_BYTES:
                 yield writer.entries(block)
                 block = []
@@ -330,7 +333,16 @@ class ArchiveReader:
         keys = list(map(read, key_sizes))
         values = map(read, value_sizes)
         return list(
-            zip(values, versions, indexes, shared, repeat(SET), repeat(self.database), keys)
+            map(
+                LogEntry,
+                values,
+                versions,
+                indexes,
+                shared,
+                repeat(SET),
+                repeat(self.database),
+                keys,
+            )
         )
 
     def _damaged(self, reason: str) -> CorruptData:

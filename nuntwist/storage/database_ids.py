@@ -31,15 +31,15 @@ def ids_by_name(
     for source in dict.fromkeys(("", file)):
         with suppress(CorruptData):
             for batch in read_batches(files, name=source):
-                for value, _, index, _, kind, number, name in batch.entries:
-                    if name not in found:
+                for entry in batch.entries:
+                    if (ids := found.get(entry.key)) is None:
                         continue
-                    if kind in (CREATE_DATABASE, DROP_DATABASE):
-                        found[name].setdefault(number, number)
-                    elif kind == NAME_DATABASE:
-                        found[name][number] = index
-                        if value:
-                            found[name].setdefault(int(value), int(value))
+                    if entry.kind in (CREATE_DATABASE, DROP_DATABASE):
+                        ids.setdefault(entry.database_id, entry.database_id)
+                    elif entry.kind == NAME_DATABASE:
+                        ids[entry.database_id] = entry.index
+                        if entry.value:
+                            ids.setdefault(int(entry.value), int(entry.value))
     return found
 
 

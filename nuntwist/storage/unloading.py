@@ -23,6 +23,6 @@ def unload(database: StoredDatabase) -> None:
     for shard in database.shards:
         for key in list(shard):
             if not key.startswith(b"$$") or key.startswith(_INTERNAL_DATA):
-                tombstone: LogEntry = (None, -1, 0, 0, REMOVE, database.number, key)
+                tombstone = LogEntry(None, -1, 0, 0, REMOVE, database.number, key)
                 database.store(tombstone)
                 database.purge(tombstone)

@@ -4,7 +4,7 @@ import base64
 import io
 import re
 
-from nuntwist.base.log_entry import IN_RESOLUTION, KEY, SET, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import IN_RESOLUTION, SET, LogEntry
 from nuntwist.base.text import NotText
 from nuntwist.core.operations.writes.foreign_entries import HIGHEST_VERSION
 from nuntwist.errors import CorruptData
@@ -120,7 +120,7 @@ def entries(data: bytes) -> None:
         version, key, value = (*line.split(b" ", 2), b"", b"")[:3]
         number = parse_number(version)
         if number is not None:
-            ops.append((value, number, 0, 0, SET, 0, key))
+            ops.append(LogEntry(value, number, 0, 0, SET, 0, key))
     restore(b"".join(archive_of([(DatabaseHead(name, strategy), ops)], "", "")))
 
 
@@ -146,24 +146,24 @@ def firebase(data: bytes) -> None:
     found = tried(
         (WrongExport, NotText), lambda: list(conversion.entries(read_export(io.BytesIO(data))))
     )
-    keys = [op[KEY] for op in found or ()]
+    keys = [op.key for op in found or ()]
     assert len(set(keys)) == len(keys)
     for op in found or ():
         _check_entry(op)
-        assert not op[KEY].startswith(b"$")
-        assert any(re.fullmatch(template.regex, op[KEY]) for template in templates)
+        assert not op.key.startswith(b"$")
+        assert any(re.fullmatch(template.regex, op.key) for template in templates)
     assert all(line.isprintable() for line in conversion.left_out.lines())
 
 
 def _check_entry(op: LogEntry) -> None:
-    key, value = op[KEY], op[VALUE]
+    key, value = op.key, op.value
     assert value is not None
     assert key
     assert not {*b" \n"} & {*key}
     assert b"\n" not in value
     key.decode()
     value.decode()
-    assert 0 <= op[VERSION] <= HIGHEST_VERSION or op[VERSION] == IN_RESOLUTION
+    assert 0 <= op.version <= HIGHEST_VERSION or op.version == IN_RESOLUTION
 
 
 def files(data: bytes) -> None:
@@ -179,4 +179,4 @@ def files(data: bytes) -> None:
         return
     for op in found:
         _check_entry(op)
-    assert len({op[KEY] for op in found}) == len(found)
+    assert len({op.key for op in found}) == len(found)

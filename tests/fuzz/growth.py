@@ -8,7 +8,7 @@ import struct
 import time
 from collections.abc import Callable, Iterator
 
-from nuntwist.base.log_entry import INDEX, SET, Epoch
+from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.cluster.bully.election.messages import Vote
 from nuntwist.cluster.peers.frames import encode
 from nuntwist.storage.archive_format import DatabaseHead
@@ -57,8 +57,8 @@ def _many_databases(size: int) -> bytes:
 
 
 def _many_records(size: int) -> bytes:
-    ops = ((b"v", 0, index, index, SET, 1, b"k") for index in range(1, size // 90 + 2))
-    return b"".join(record.encode(Epoch(op[INDEX], 1), 2, [op]) for op in ops)
+    ops = (LogEntry(b"v", 0, index, index, SET, 1, b"k") for index in range(1, size // 90 + 2))
+    return b"".join(record.encode(Epoch(op.index, 1), 2, [op]) for op in ops)
 
 
 def _many_keys(size: int) -> bytes:

@@ -2,18 +2,13 @@
 
 import re
 
+from msgspec import structs
+
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import (
     BEGIN_EPOCH,
     CREATE_DATABASE,
-    DATABASE,
-    INDEX,
-    KEY,
-    KIND,
     NAME_DATABASE,
-    STAMP,
-    VALUE,
-    VERSION,
     Epoch,
     LogEntry,
 )
@@ -176,16 +171,16 @@ def _is_possible(op: LogEntry) -> bool:
     try:
         # Check that both are UTF-8. The space keeps an incomplete character at the end of the key
         # from combining with the first bytes of the value.
-        (op[KEY] + b" " + (op[VALUE] or b"")).decode()
+        (op.key + b" " + (op.value or b"")).decode()
     except UnicodeDecodeError:
         return False
-    kind, value = op[KIND], op[VALUE] or b""
+    kind, value = op.kind, op.value or b""
     return (
-        op[STAMP] < 1 << 63
-        and abs(op[VERSION]) < 1 << 62
-        and (kind != CREATE_DATABASE or (op[DATABASE] == op[INDEX] and b" " in value))
+        op.stamp < 1 << 63
+        and abs(op.version) < 1 << 62
+        and (kind != CREATE_DATABASE or (op.database_id == op.index and b" " in value))
         and (kind != NAME_DATABASE or (value.isdigit() and len(value) < 20) or not value)
-        and not {*b" \n"} & {*op[KEY]}
+        and not {*b" \n"} & {*op.key}
         and b"\n" not in value
     )
 
@@ -215,11 +210,11 @@ def use(node: MemoryNode) -> None:
     node.clock.advance(1)
 
 
-def _comparable(op: LogEntry) -> tuple[object, ...]:
+def _comparable(op: LogEntry) -> LogEntry:
     """Leave out the timestamp of a key that lists a database in ``$admin``. A node that finds the
     database in a snapshot derives that key again, without a timestamp."""
-    is_listing = op[DATABASE] == 0 and op[VALUE] == b"{}"
-    return (*op[:STAMP], 0, *op[STAMP + 1 :]) if is_listing else op
+    is_listing = op.database_id == 0 and op.value == b"{}"
+    return structs.replace(op, stamp=0) if is_listing else op
 
 
 def content_of(node: MemoryNode) -> list[object]:
@@ -232,7 +227,7 @@ def content_of(node: MemoryNode) -> list[object]:
                 _comparable(op)
                 for shard in database.shards
                 for op in shard.values()
-                if op[VALUE] is not None and op[KEY] != CONNECTIONS_KEY
+                if op.value is not None and op.key != CONNECTIONS_KEY
             ),
         )
         for number, database in sorted(node.core.catalogue.by_id.items())

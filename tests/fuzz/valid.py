@@ -8,7 +8,7 @@ from pathlib import Path
 
 from twisted.internet.defer import execute
 
-from nuntwist.base.log_entry import DATABASE, KEY, KIND, VALUE, VERSION, Epoch, LogEntry, Position
+from nuntwist.base.log_entry import Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.messages import Alive, Heartbeat, HeartbeatReply, PreVote, Rank
 from nuntwist.cluster.bully.membership.members import Hello, MemberList, Membership
 from nuntwist.cluster.bully.replication.messages import Append, LogSummary
@@ -48,25 +48,25 @@ STAMP = 1767323045678 << 16
 SECRET = hash_secret(b"token", b"0123456789abcdef", 1)
 GOLDEN = Path(__file__).parents[1] / "recorded/format_versions"
 
-OPS: list[LogEntry] = [
-    (b"newer " + SECRET, 0, 1, STAMP, 3, 1, b"shop"),
-    (SECRET, 0, 2, STAMP + 1, 1, 1, b"$$token"),
-    ("värde".encode(), 4, 3, STAMP + 2, 1, 1, "clé".encode()),
-    (b"5", 0, 4, STAMP + 3, 1, 1, b"n"),
-    (None, -1, 5, STAMP + 4, 2, 1, b"n"),
-    (b"arbiter ", 0, 6, STAMP + 5, 3, 6, b"$staged_shop"),
-    (SECRET, 0, 7, STAMP + 6, 1, 6, b"$$token"),
-    (b"1", 0, 8, STAMP + 7, 5, 6, b"shop"),
-    (b"resolve 9 shop 3 k a b", 0, 9, STAMP + 8, 1, 6, b"$conflicts_k_9"),
-    (b"a", -2, 10, STAMP + 9, 1, 6, b"k"),
-    (b"rw a*|r *", 0, 11, STAMP + 10, 1, 6, b"$$permission_$ann"),
-    (b"majority 500", 0, 12, STAMP + 11, 1, 6, b"$$write_concern"),
-    (SECRET, 0, 13, STAMP + 12, 1, 6, b"$$user_ann"),
-    (b"none ", 0, 14, STAMP + 13, 3, 14, b"old"),
-    (b"", 0, 15, STAMP + 14, 4, 14, b"old"),
-    (None, 0, 16, STAMP + 15, 6, 0, b""),
+OPS = [
+    LogEntry(b"newer " + SECRET, 0, 1, STAMP, 3, 1, b"shop"),
+    LogEntry(SECRET, 0, 2, STAMP + 1, 1, 1, b"$$token"),
+    LogEntry("värde".encode(), 4, 3, STAMP + 2, 1, 1, "clé".encode()),
+    LogEntry(b"5", 0, 4, STAMP + 3, 1, 1, b"n"),
+    LogEntry(None, -1, 5, STAMP + 4, 2, 1, b"n"),
+    LogEntry(b"arbiter ", 0, 6, STAMP + 5, 3, 6, b"$staged_shop"),
+    LogEntry(SECRET, 0, 7, STAMP + 6, 1, 6, b"$$token"),
+    LogEntry(b"1", 0, 8, STAMP + 7, 5, 6, b"shop"),
+    LogEntry(b"resolve 9 shop 3 k a b", 0, 9, STAMP + 8, 1, 6, b"$conflicts_k_9"),
+    LogEntry(b"a", -2, 10, STAMP + 9, 1, 6, b"k"),
+    LogEntry(b"rw a*|r *", 0, 11, STAMP + 10, 1, 6, b"$$permission_$ann"),
+    LogEntry(b"majority 500", 0, 12, STAMP + 11, 1, 6, b"$$write_concern"),
+    LogEntry(SECRET, 0, 13, STAMP + 12, 1, 6, b"$$user_ann"),
+    LogEntry(b"none ", 0, 14, STAMP + 13, 3, 14, b"old"),
+    LogEntry(b"", 0, 15, STAMP + 14, 4, 14, b"old"),
+    LogEntry(None, 0, 16, STAMP + 15, 6, 0, b""),
 ]
-LAST: list[LogEntry] = [(b"v", 1, 17, STAMP + 16, 1, 6, b"k2")]
+LAST = [LogEntry(b"v", 1, 17, STAMP + 16, 1, 6, b"k2")]
 
 
 def _records() -> bytes:
@@ -110,8 +110,14 @@ def _snapshot() -> list[bytes]:
     storage = DiskStorage(files, execute, rng=random.Random(1))
     header = SnapshotHeader(NUMBER, b"shop", b"newer", 9, EPOCH, 1, STAMP)
     writer = storage.begin(header, None)
-    writer.write(0, [(b"v", 1, 3, STAMP, 1, NUMBER, b"k"), (b"", 0, 4, STAMP, 1, NUMBER, b"$$x")])
-    writer.write(0, [(b"v", 1, 5, STAMP, 1, NUMBER, b"l")])
+    writer.write(
+        0,
+        [
+            LogEntry(b"v", 1, 3, STAMP, 1, NUMBER, b"k"),
+            LogEntry(b"", 0, 4, STAMP, 1, NUMBER, b"$$x"),
+        ],
+    )
+    writer.write(0, [LogEntry(b"v", 1, 5, STAMP, 1, NUMBER, b"l")])
     writer.commit()
     return [bytes(files.contents[name]) for name in reversed(files.names())]
 
@@ -438,7 +444,7 @@ def valid() -> dict[str, list[bytes]]:
         "start": [SEGMENT_HEAD + records, *golden[1:]],
         "replay": [
             b"\n".join(
-                b"%d %d %d %b %b" % (op[KIND], op[DATABASE], op[VERSION], op[KEY], op[VALUE] or b"")
+                b"%d %d %d %b %b" % (op.kind, op.database_id, op.version, op.key, op.value or b"")
                 for op in OPS
             ),
             b"3 1 0 d arbiter x\n1 1 0 $$token x\n1 1 3 k a\n"

@@ -13,7 +13,7 @@ may be rolled back, but a node must then have saved it in a file (:meth:`Acknowl
 from collections.abc import Iterable, Iterator
 
 from nuntwist.base.file_access import Files
-from nuntwist.base.log_entry import KEY, KIND, SET, VALUE
+from nuntwist.base.log_entry import SET
 from nuntwist.interfaces import Received
 from nuntwist.model.database import CONFLICT_PREFIX
 from nuntwist.storage.oplog.inspect import Logged, read_entries
@@ -47,14 +47,14 @@ class AcknowledgedWrites:
             return
         self._parents[hashed] = before
         for op in record.entries:
-            if op[KIND] != SET or op[VALUE] is None:
+            if op.kind != SET or op.value is None:
                 continue
-            if op[KEY].startswith(CONFLICT_PREFIX):
+            if op.key.startswith(CONFLICT_PREFIX):
                 # Identify a conflict by the name of the key that stores it, because that name is
                 # what the response to the conflicting write contains.
-                self._places.setdefault(op[KEY], set()).add(hashed)
-            elif not op[KEY].startswith(b"$"):
-                self._places.setdefault(op[VALUE], set()).add(hashed)
+                self._places.setdefault(op.key, set()).add(hashed)
+            elif not op.key.startswith(b"$"):
+                self._places.setdefault(op.value, set()).add(hashed)
 
     def answered_write(self, value: bytes, majority: bool) -> None:
         """Record that a write was acknowledged to a client.
@@ -106,7 +106,7 @@ def values_in_tails(disks: Iterable[Files]) -> set[bytes]:
             if not name.startswith("divergent-"):
                 continue
             for found in read_entries(files, name=name):
-                value = found.entry[VALUE] if isinstance(found, Logged) else None
+                value = found.entry.value if isinstance(found, Logged) else None
                 if value is not None:
                     values.add(value)
     return values

@@ -12,13 +12,8 @@ from dataclasses import dataclass, field
 from nuntwist.base.log_entry import (
     CREATE_DATABASE,
     IN_RESOLUTION,
-    KEY,
-    KIND,
-    VALUE,
-    VERSION,
     LogEntry,
 )
-from nuntwist.base.log_entry import DATABASE as DATABASE_ID
 from nuntwist.model.database import CONFLICT_PREFIX, RESOLVED
 from tests.simulation.acknowledged_writes import Violation
 from tests.simulation.node import SimulatedNode
@@ -58,13 +53,13 @@ class Decisions:
 
         :raise Violation: the operation breaks a rule.
         """
-        if op[KEY].startswith(CONFLICT_PREFIX):
+        if op.key.startswith(CONFLICT_PREFIX):
             self._take_conflict(op)
-        elif not op[KEY].startswith(b"$"):
-            self._take_write(op, self.keys.setdefault(op[KEY], _Key()))
+        elif not op.key.startswith(b"$"):
+            self._take_write(op, self.keys.setdefault(op.key, _Key()))
 
     def _take_conflict(self, op: LogEntry) -> None:
-        name, value = op[KEY], op[VALUE]
+        name, value = op.key, op.value
         about, _, number = name[len(CONFLICT_PREFIX) :].rpartition(b"_")
         key = self.keys.setdefault(about, _Key())
         if value is None:
@@ -88,7 +83,7 @@ class Decisions:
             self.conflicts += 1
 
     def _take_write(self, op: LogEntry, key: _Key) -> None:
-        version, value = op[VERSION], op[VALUE]
+        version, value = op.version, op.value
         if (version == IN_RESOLUTION) != bool(key.pending):
             raise Violation(f"{op} while {key} is what it was")
         was_decided = IN_RESOLUTION in (version, key.version)
@@ -121,11 +116,11 @@ def check_decided(
     database = node.core.catalogue.by_name[name.encode()]
     decisions = Decisions(given)
     for op in ops:
-        if op[DATABASE_ID] == database.number and op[KIND] != CREATE_DATABASE:
+        if op.database_id == database.number and op.kind != CREATE_DATABASE:
             decisions.take(op)
     decisions.end()
     for key, decision in decisions.keys.items():
         entry = database.find(key)
-        held = (b"", -1) if entry is None else (entry[VALUE] or b"", entry[VERSION])
+        held = (b"", -1) if entry is None else (entry.value or b"", entry.version)
         if held != (decision.value, decision.version):
             raise Violation(f"{key!r} is {held}, and {decision} in the log")

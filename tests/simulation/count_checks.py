@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from twisted.internet.task import deferLater
 
-from nuntwist.base.log_entry import DATABASE, INDEX, KEY, VALUE
 from nuntwist.interfaces import Received
 from nuntwist.model.database import RECOUNT_KEY, RULES_KEY
 from tests.simulation.acknowledged_writes import Violation
@@ -73,17 +72,17 @@ class CountChecks:
             return
         (counted, began), epoch = self._after.get(before, ("", None)), record.epoch.number
         for op in record.entries:
-            if op[DATABASE] != self._states.database:
+            if op.database_id != self._states.database:
                 continue
-            if op[KEY] == RULES_KEY:
-                text = (op[VALUE] or b"").decode()
+            if op.key == RULES_KEY:
+                text = (op.value or b"").decode()
                 counted = next(one for one in COUNTED if f"{one}/{{id}}/*" in text)
-            elif op[KEY] == RECOUNT_KEY:
-                self.taken_over += op[VALUE] is None and began not in (None, epoch)
-                began = None if op[VALUE] is None else epoch
+            elif op.key == RECOUNT_KEY:
+                self.taken_over += op.value is None and began not in (None, epoch)
+                began = None if op.value is None else epoch
         self._after[hashed] = counted, began
         if counted and began is None:
-            self._check(counted, f"{epoch}-{record.entries[-1][INDEX]}")
+            self._check(counted, f"{epoch}-{record.entries[-1].index}")
 
     def _check(self, counted: str, position: str) -> None:
         content = self._states.at(position) or {}

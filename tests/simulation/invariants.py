@@ -28,7 +28,7 @@ from hashlib import blake2b
 from operator import itemgetter
 from typing import Final
 
-from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, VALUE, Epoch, LogEntry, Position
+from nuntwist.base.log_entry import NO_EPOCH, START, Epoch, LogEntry, Position
 from nuntwist.cluster.bully.election.states import ElectionState
 from nuntwist.model.database import SERVER_PREFIXES
 from nuntwist.model.ranges import EVERYTHING
@@ -199,7 +199,7 @@ class Invariants:
     ) -> None:
         added = self._additions.setdefault((hashed, data), [])
         for record in () if added else split(data, "a log"):
-            before, index = hashed, record.entries[-1][INDEX]
+            before, index = hashed, record.entries[-1].index
             hashed = blake2b(hashed + record.data, digest_size=16).digest()
             if self._hashes.setdefault((record.epoch, index), hashed) != hashed:
                 raise Violation(
@@ -270,7 +270,7 @@ def unsorted(nodes: Sequence[SimulatedNode]) -> str | None:
                 key
                 for shard in database.shards
                 for key, op in shard.items()
-                if op[VALUE] is not None and not key.startswith(SERVER_PREFIXES)
+                if op.value is not None and not key.startswith(SERVER_PREFIXES)
             )
             if not database.key_index.is_complete:
                 return f"node {node.place} has not built the order of {name!r}"

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec import json
 
-from nuntwist.base.log_entry import DATABASE, INDEX, KEY, KIND, REMOVE, SET, VALUE
+from nuntwist.base.log_entry import REMOVE, SET
 from nuntwist.interfaces import Received
 from nuntwist.model.json_values import to_json, version_of
 
@@ -40,17 +40,17 @@ class States:
             return
         content = self._after.get(before, EMPTY)
         for op in record.entries:
-            key = op[KEY].decode()
-            is_here = op[DATABASE] == self.database and op[KIND] in (SET, REMOVE)
+            key = op.key.decode()
+            is_here = op.database_id == self.database and op.kind in (SET, REMOVE)
             if is_here and not key.startswith("$"):
                 if key not in self._keys:
                     self._keys.add(key)
                     self._matching.clear()
                 content = content.copy()
                 content.pop(key, None)
-                if op[VALUE] is not None:
-                    content[key] = version_of(op).decode(), json.decode(to_json(op[VALUE]))
-            self._at[f"{record.epoch.number}-{op[INDEX]}"] = content
+                if op.value is not None:
+                    content[key] = version_of(op).decode(), json.decode(to_json(op.value))
+            self._at[f"{record.epoch.number}-{op.index}"] = content
         self._after[hashed] = content
 
     def part(self, content: Picture, patterns: tuple[str, ...]) -> Picture:

@@ -13,19 +13,19 @@ FIRST, SECOND = CONFLICT_PREFIX + b"k_3", CONFLICT_PREFIX + b"k_4"
 
 
 def write(value: bytes | None, version: int) -> LogEntry:
-    return (value, version, 0, 0, REMOVE if value is None else SET, 9, b"k")
+    return LogEntry(value, version, 0, 0, REMOVE if value is None else SET, 9, b"k")
 
 
 def conflict(name: bytes, old: bytes) -> LogEntry:
-    return (b"resolve 3 d 1 k " + old + b" new!", 0, 0, 0, SET, 9, name)
+    return LogEntry(b"resolve 3 d 1 k " + old + b" new!", 0, 0, 0, SET, 9, name)
 
 
 def decision(name: bytes, value: bytes) -> LogEntry:
-    return (RESOLVED + value, 1, 0, 0, SET, 9, name)
+    return LogEntry(RESOLVED + value, 1, 0, 0, SET, 9, name)
 
 
 def gone(name: bytes) -> LogEntry:
-    return (None, 1, 0, 0, REMOVE, 9, name)
+    return LogEntry(None, 1, 0, 0, REMOVE, 9, name)
 
 
 HELD = [write(b"old", 1), conflict(FIRST, b"old"), write(b"old", IN_RESOLUTION)]

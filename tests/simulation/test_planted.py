@@ -17,7 +17,7 @@ from msgspec import structs
 from twisted.internet.defer import succeed
 
 from nuntwist.base.file_access import Files
-from nuntwist.base.log_entry import KEY, NO_EPOCH, SET, VALUE, Epoch, LogEntry, Position
+from nuntwist.base.log_entry import NO_EPOCH, SET, Epoch, LogEntry, Position
 from nuntwist.client.presence import EphemeralKeys
 from nuntwist.client.requests import Requests
 from nuntwist.client.state import Watch
@@ -330,7 +330,7 @@ def count_what_is_decided(patch: Patch) -> None:
     original = Arbitration._conflict_changed
 
     def changed(self: Arbitration, database: Any, op: LogEntry) -> None:
-        if op[KEY] not in database.resolved:
+        if op.key not in database.resolved:
             original(self, database, op)
 
     patch.setattr(Arbitration, "_conflict_changed", changed)
@@ -460,7 +460,7 @@ def keep_removed_keys_in_index(patch: Patch) -> None:
     original = KeyIndex.on_change
 
     def note(self: KeyIndex, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
-        if new is not None and new[VALUE] is not None:
+        if new is not None and new.value is not None:
             original(self, key, old, new)
 
     patch.setattr(KeyIndex, "on_change", note)

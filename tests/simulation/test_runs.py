@@ -14,7 +14,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from nuntwist.base.log_entry import SET, Epoch
+from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.config import NodeConfig
 from nuntwist.interfaces import Received
 from nuntwist.model.catalogue import Catalogue
@@ -351,7 +351,7 @@ def test_a_watcher_may_get_one_older_version_after_each_rollback() -> None:
 
 def logged(promises: AcknowledgedWrites, index: int, value: bytes, before: bytes) -> bytes:
     """Record a write in a log whose hash is ``before``, and return the log's new hash."""
-    op = (value, 0, index, 0, SET, 1, b"k")
+    op = LogEntry(value, 0, index, 0, SET, 1, b"k")
     hashed = before + b"%d" % index + value
     promises.logged(Received(Epoch(1, 1), [op], b""), hashed, before)
     return hashed

@@ -17,7 +17,7 @@ from typing import IO, Any, Final
 import click
 import msgspec
 
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.cli.backups.archive_files import (
     reading,
 )
@@ -103,7 +103,7 @@ class Contents:
                 name = next(reversed(self.counts))
                 self.counts[name] += len(piece)
                 self.stored_bytes[name] += sum(
-                    ENTRY_OVERHEAD + len(entry[KEY]) + len(entry[VALUE] or b"") for entry in piece
+                    ENTRY_OVERHEAD + len(entry.key) + len(entry.value or b"") for entry in piece
                 )
                 found += piece
         return found

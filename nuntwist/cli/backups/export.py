@@ -4,8 +4,9 @@ import time
 from collections.abc import Iterator
 
 import click
+from msgspec import structs
 
-from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.cli.backups.archive_files import (
     S3,
     writing,
@@ -70,11 +71,11 @@ def export(node: RemoteNode, names: list[str], secure: bool, force: bool, file: 
 
 def _exported(entries: list[LogEntry], secure: bool) -> Iterator[LogEntry]:
     for entry in entries:
-        if entry[KEY].startswith(FILE_PREFIX):
+        if entry.key.startswith(FILE_PREFIX):
             # Without its record, an imported key would lose its file.
             if found := portable_record(entry):
-                yield (found[1].encode(), *entry[1:])
-        elif _is_exported(entry[KEY], secure):
+                yield structs.replace(entry, value=found[1].encode())
+        elif _is_exported(entry.key, secure):
             yield entry
 
 

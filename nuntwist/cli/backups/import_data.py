@@ -25,7 +25,7 @@ from msgspec import Raw
 
 from nuntwist import __version__
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.text import NotText
 from nuntwist.cli.admin import warn_of_rules
 from nuntwist.cli.backups.archive_files import file_errors, reading
@@ -225,7 +225,7 @@ def _restore(
     def noting_rules(entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
         nonlocal has_rules
         for found in entries:
-            has_rules = has_rules or found[KEY] == RULES_KEY
+            has_rules = has_rules or found.key == RULES_KEY
             yield found
 
     def prepared(name: bytes, entries: Iterable[LogEntry]) -> Iterable[LogEntry]:

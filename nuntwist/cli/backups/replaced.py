@@ -19,7 +19,7 @@ from typing import Final, Self
 import click
 
 from nuntwist.base.flushing import sync_directory
-from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.cli.backups.archive_files import S3, exists, remove_prefix, writing
 from nuntwist.cli.backups.archive_options import DISCARD
 from nuntwist.cli.backups.archive_transfer import INTERRUPTED, fetch, node_state
@@ -217,7 +217,7 @@ def _has_key(node: RemoteNode, names: list[str], matches: Callable[[bytes], bool
     """Whether a backup of some databases has a matching key. It is read only up to that key."""
 
     def take(_: bytes, entries: list[LogEntry]) -> None:
-        if any(matches(entry[KEY]) for entry in entries):
+        if any(matches(entry.key) for entry in entries):
             raise _KeyFound
 
     try:

@@ -21,13 +21,12 @@ the process. It uses ``try`` and not a context manager, which would slow every w
 from collections.abc import Callable
 from typing import Final
 
+from msgspec import structs
 from twisted.internet.defer import Deferred
 
 from nuntwist.base.log_entry import (
     ADMIN_ID,
     BEGIN_EPOCH,
-    INDEX,
-    KEY,
     NO_EPOCH,
     REMOVE,
     Epoch,
@@ -121,7 +120,7 @@ class Journal:
             version = version or TOMBSTONE_VERSION
         self.index += 1
         number = self.index if database is None else database
-        entry: LogEntry = (value, version, self.index, self.stamps.next(), kind, number, key)
+        entry = LogEntry(value, version, self.index, self.stamps.next(), kind, number, key)
         self.batch.append(entry)
         return entry
 
@@ -145,10 +144,10 @@ class Journal:
 
         :return: the new entry, with the same log index; None if ``entry`` is in the log already.
         """
-        offset = entry[INDEX] - (self.index + 1 - len(self.batch))
+        offset = entry.index - (self.index + 1 - len(self.batch))
         if offset < 0:
             return None
-        self.batch[offset] = (value, *entry[1:])
+        self.batch[offset] = structs.replace(entry, value=value)
         return self.batch[offset]
 
     def write(self) -> None:
@@ -306,14 +305,14 @@ class Journal:
         """Return the log index of the last removal of a key with a prefix, if clients may not see
         that removal yet; otherwise 0."""
         for removed_from, tombstone in reversed(self._tombstones):
-            if removed_from is database and tombstone[KEY].startswith(prefix):
-                return tombstone[INDEX]
+            if removed_from is database and tombstone.key.startswith(prefix):
+                return tombstone.index
         return 0
 
     def _purge(self) -> None:
         left = []
         for database, tombstone in self._tombstones:
-            if tombstone[INDEX] > self.visible:
+            if tombstone.index > self.visible:
                 left.append((database, tombstone))
             else:
                 database.purge(tombstone)

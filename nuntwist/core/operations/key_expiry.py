@@ -14,7 +14,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import NodePart
-from nuntwist.base.log_entry import EXPIRED, INDEX, KEY, LogEntry
+from nuntwist.base.log_entry import EXPIRED, LogEntry
 from nuntwist.core.commit.journal import Journal
 from nuntwist.core.commit.node_state import NodeState
 from nuntwist.core.operations.writes.writer import Writer
@@ -79,7 +79,7 @@ class Expiry(NodePart):
 
     def _on_lifetime(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Schedule the expiry of a key whose lifetime has changed."""
-        key = entry[KEY].removeprefix(LIFETIME_PREFIX)
+        key = entry.key.removeprefix(LIFETIME_PREFIX)
         lifetime = database.lifetimes.by_key.get(key)
         if lifetime is None:
             return
@@ -200,4 +200,4 @@ class Expiry(NodePart):
 def _owns(database: StoredDatabase, owner: bytes, key: bytes, index: int) -> bool:
     lifetime = database.lifetimes.by_key.get(key)
     entry = database.find(LIFETIME_PREFIX + key)
-    return bool(lifetime and entry and lifetime.owner == owner and entry[INDEX] <= index)
+    return bool(lifetime and entry and lifetime.owner == owner and entry.index <= index)

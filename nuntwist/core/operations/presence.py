@@ -29,7 +29,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import cancel_timer
 from nuntwist.base.lifecycle import NodePart
-from nuntwist.base.log_entry import INDEX, KEY, REMOVE, LogEntry
+from nuntwist.base.log_entry import REMOVE, LogEntry
 from nuntwist.core.operations.common import selected
 from nuntwist.core.operations.key_expiry import Expiry
 from nuntwist.core.operations.local_session import LocalSession
@@ -181,12 +181,12 @@ class Presence(NodePart):
 
     def _on_lifetime(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Tell the clients of this node what a log entry has done to their ephemeral keys."""
-        key = entry[KEY].removeprefix(LIFETIME_PREFIX)
+        key = entry.key.removeprefix(LIFETIME_PREFIX)
         send_notice = self._pipeline.batches.send_notice
         former_owner = database.lifetimes.former_owner
         loser = self._session_of(database, former_owner) if former_owner else None
         if loser is not None and _may_learn(loser, key):
-            send_notice(loser, Disowned(key), entry[INDEX])
+            send_notice(loser, Disowned(key), entry.index)
         lifetime = database.lifetimes.by_key.get(key)
         if lifetime is None or not lifetime.owner:
             return
@@ -209,7 +209,7 @@ class Presence(NodePart):
             finish = partial(self._pipeline.session_manager.finish, session, OTHER_CONNECTION)
             self._pipeline.scheduler.call_later(0, finish)
         else:
-            send_notice(session, RenewalNeeded(), entry[INDEX])
+            send_notice(session, RenewalNeeded(), entry.index)
 
     @override
     def stop(self) -> None:

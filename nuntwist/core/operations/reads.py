@@ -3,11 +3,12 @@
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec import structs
 from twisted.internet.defer import Deferred
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.client import mistakes
 from nuntwist.core.commit.journal import Journal
 from nuntwist.core.operations import prefix_mistakes
@@ -58,10 +59,10 @@ class Reads:
         if entry is None:
             return None
         # Hold back the response until clients may see this write or removal.
-        session.output.depend_on(entry[INDEX])
-        if entry[VALUE] is None or database.is_overdue(key, self.clock.wall()):
+        session.output.depend_on(entry.index)
+        if entry.value is None or database.is_overdue(key, self.clock.wall()):
             return None
-        return (HIDDEN, *entry[1:]) if is_secret(key) else entry
+        return structs.replace(entry, value=HIDDEN) if is_secret(key) else entry
 
     @operation(Needs.DATABASE, Action.READ, sets_index=True)
     def get_json(self, session: Session, key: bytes) -> LogEntry | None:
@@ -135,9 +136,9 @@ class Reads:
             if selection.is_level(name):
                 levels.append((name, selection.count(name)))
                 size += _EACH + len(name)
-            elif entry is not None and not database.is_overdue(entry[KEY], now):
+            elif entry is not None and not database.is_overdue(entry.key, now):
                 entries.append(entry)
-                size += _EACH + len(entry[KEY]) + len(entry[VALUE] or b"")
+                size += _EACH + len(entry.key) + len(entry.value or b"")
         last = names[taken - 1] if taken < len(names) else None
         return QueryEntries(entries, levels, last, position)
 
@@ -185,7 +186,7 @@ def has_had_rights(session: Session, patterns: list[bytes], since: int) -> bool:
         RULES_KEY if principal.is_visitor else PERMISSION_PREFIX + (principal.user or ALL_USERS)
     )
     entry = selected(session).find(source)
-    if entry is not None and entry[INDEX] > since:
+    if entry is not None and entry.index > since:
         return False
     return not isinstance(policy, VisitorPolicy) or policy.has_allowed(patterns, since)
 

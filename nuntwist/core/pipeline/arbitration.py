@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.core.commit.journal import Journal
 from nuntwist.core.pipeline.batches import Batches
 from nuntwist.core.pipeline.state_machine import EntryListeners
@@ -135,7 +135,7 @@ class Arbitration:
         outbox.waiting = deque(conflict for pending in conflicts for conflict in pending)
 
     def _conflict_changed(self, database: StoredDatabase, entry: LogEntry) -> None:
-        conflict = entry[KEY]
+        conflict = entry.key
         now_open = _is_open(entry)
         for session in database.arbiters:
             outbox = self._outboxes[session]
@@ -163,7 +163,7 @@ class Arbitration:
                 and conflict not in outbox.sent
                 and session.identity.policy.allows(Action.ARBITRATE, _key_of(conflict))
             ):
-                size = len(entry[VALUE] or b"")
+                size = len(entry.value or b"")
                 is_full = len(outbox.sent) >= self._most or outbox.size + size > self._bytes
                 if outbox.sent and is_full:
                     return taken
@@ -177,7 +177,7 @@ class Arbitration:
 
     def _send(self, session: Session) -> None:
         for entry in self._take(session):
-            self._batches.send_notice(session, ConflictOpened(entry[VALUE] or b""), entry[INDEX])
+            self._batches.send_notice(session, ConflictOpened(entry.value or b""), entry.index)
 
     def _send_later(self, session: Session) -> None:
         self._ready[session] = None
@@ -200,5 +200,5 @@ def _key_of(conflict: bytes) -> bytes:
 
 def _is_open(entry: LogEntry) -> bool:
     """Whether a conflict, given by its entry, is still unresolved."""
-    value = entry[VALUE]
+    value = entry.value
     return value is not None and not value.startswith(RESOLVED)

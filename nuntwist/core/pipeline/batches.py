@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.core.commit.concerns import WriteConcerns
 from nuntwist.core.commit.journal import Journal
@@ -125,7 +125,7 @@ class Batches:
 
     def notify(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Notify the watchers of the key that a log entry has changed, in the current batch."""
-        if database.pattern_lengths or entry[KEY] in database.watchers:
+        if database.pattern_lengths or entry.key in database.watchers:
             self._subscriptions.notify(database, entry)
         self._scheduler.open_turn()
 

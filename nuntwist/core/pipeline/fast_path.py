@@ -24,7 +24,7 @@ from collections.abc import Mapping, Set
 from typing import Any, Protocol
 
 from nuntwist.base.limits import KEY_MEMORY, Limits
-from nuntwist.base.log_entry import ADMIN_ID, DATABASE, INDEX, KEY, SET, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import ADMIN_ID, SET, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.core.commit.journal import Journal
 from nuntwist.core.commit.node_state import NodeState
@@ -42,7 +42,6 @@ from nuntwist.model.json_values import EMPTY, whole_number
 
 _G, _S, _SPACE, DOLLAR = b"gs $"
 _INT64 = (-(2**63), 2**63 - 1)
-_REMOVED = (None, TOMBSTONE_VERSION)
 _SMALL_INT = (1 << 30) - 1
 """CPython compares integers up to this size faster."""
 _FRAMES = b"%bvalue %b\n" + FRAMES.ok
@@ -110,7 +109,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
         entry = database.shards[hash(key) & MASK].get(key)
         if (
             entry
-            and (value := entry[VALUE])
+            and (value := entry.value)
             and journal.index == journal.visible
             and session.encoding is LINES
             and key not in database.lifetimes.by_key
@@ -158,11 +157,11 @@ def _gets(
         if key == line or (expiring and key in expiring):
             break
         if (entry := shards[hash(key) & MASK].get(key)) is not None:
-            value = entry[VALUE]
+            value = entry.value
             if value is None:
                 value = EMPTY
-            if is_ahead and entry[INDEX] > index:
-                index = entry[INDEX]
+            if is_ahead and entry.index > index:
+                index = entry.index
         elif key and _SPACE not in key:
             value = EMPTY
         else:
@@ -218,12 +217,12 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
         if word != b"set" or (expiring and key in expiring):
             break
         shard = shards[hash(key) & MASK]
-        if (old := shard.get(key)) is not None and (version := old[VERSION] + 1) > 0:
+        if (old := shard.get(key)) is not None and (version := old.version + 1) > 0:
             # Reuse the stored key object in the new entry, which saves memory and cache misses.
-            key = old[KEY]
+            key = old.key
             # The old value is not None here, because a removed key has a negative version.
-            after = grown + len(value) - len(old[VALUE])  # type: ignore[arg-type]
-        elif (old is None or old[:2] == _REMOVED) and 0 < len(key) <= pipeline.limits.key:
+            after = grown + len(value) - len(old.value)  # type: ignore[arg-type]
+        elif (old is None or _is_removed(old)) and 0 < len(key) <= pipeline.limits.key:
             version = 0
             after = grown + KEY_MEMORY + len(key) + len(value)
         else:
@@ -231,7 +230,7 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
         if after > room and after > grown:
             break
         stamp = stamp or journal.stamps.next()
-        entry = (value, version, index + 1, stamp, SET, number, key)
+        entry = LogEntry(value, version, index + 1, stamp, SET, number, key)
         if is_simple and not (watchers and key in watchers):
             shard[key] = entry
             if not version:
@@ -253,7 +252,7 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
                 responded = index
                 pipeline.subscriptions.notify(database, entry)
         entries.append(entry)
-        index = entry[INDEX]
+        index = entry.index
         grown = after
     if (grown or created) and not must_store:
         usage.grow(created, grown)
@@ -263,6 +262,10 @@ def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: lis
         journal.advance_to(index)
         database.last_index = index
     return count
+
+
+def _is_removed(entry: LogEntry) -> bool:
+    return entry.value is None and entry.version == TOMBSTONE_VERSION
 
 
 def _increments(
@@ -294,9 +297,9 @@ def _store(
     """Store an entry; return False if the quota refuses it. The database's size is updated here
     only if it has a quota or a scan in progress. Otherwise the caller updates the size once for all
     its commands."""
-    key = entry[KEY]
+    key = entry.key
     if database.usage.has_quota or database.scans:
-        if database.usage.refusal((old, key, entry[VALUE] or b"")):
+        if database.usage.refusal((old, key, entry.value or b"")):
             return False
         database.store(entry)
     else:
@@ -314,7 +317,7 @@ def apply_sets(
     :param entries: not empty; the first is the successor of the last applied entry.
     :param last: the last log index to apply.
     """
-    database = by_id.get(entries[0][DATABASE])
+    database = by_id.get(entries[0].database_id)
     if database is None or database.pattern_lengths:
         return
     shards = database.shards
@@ -325,8 +328,10 @@ def apply_sets(
     created = 0
     grown = 0
     while entries and not key_index.followers:
-        value, _, index, _, kind, of_database, key = entries[0]
-        if index > last or kind != SET or of_database != number or value is None:
+        entry = entries[0]
+        key = entry.key
+        value = entry.value
+        if entry.index > last or entry.kind != SET or entry.database_id != number or value is None:
             break
         if not key or key[0] == DOLLAR or key in watchers:
             break
@@ -334,14 +339,14 @@ def apply_sets(
         old = shard.get(key)
         if database.scans:
             database.before_replace(key, old)
-        shard[key] = entry = entries.popleft()
-        if old is None or (held := old[VALUE]) is None:
+        shard[key] = entries.popleft()
+        if old is None or (held := old.value) is None:
             key_index.on_change(key, old, entry)
             created += 1
             grown += KEY_MEMORY + len(key) + len(value)
         else:
             grown += len(value) - len(held)
-        applied = index
+        applied = entry.index
     if applied:
         database.usage.grow(created, grown)
         journal.advance_to(applied)

@@ -13,7 +13,7 @@ from typing import Literal
 from msgspec import MsgspecError, Raw, Struct, json
 
 from nuntwist.base.limits import KEY_MEMORY
-from nuntwist.base.log_entry import KEY, SET, VALUE, VERSION
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.core.pipeline.fast_path import Core, fast_database
 from nuntwist.core.pipeline.idempotency import UNANSWERED
 from nuntwist.core.protocol.calls.requests import Write
@@ -78,7 +78,7 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
     must_wait = session.output.parked > 0
     if session.watches.count:
         added = journal.batch[before - journal.index :]
-        written = [Write("json", "set", entry[KEY]) for entry in added]
+        written = [Write("json", "set", entry.key) for entry in added]
         must_wait = pipeline.changes.before_response(
             session, written, not pipeline.node_state.commits_stalled
         )
@@ -129,13 +129,13 @@ def _sets(
         version = 0
         shard = shards[hash(key) & MASK]
         if (old := shard.get(key)) is not None:
-            version = old[VERSION] + 1
-            key = old[KEY]
+            version = old.version + 1
+            key = old.key
         if version < 0 or key in expiring or len(key) > longest or not 0 < number < _IDS:
             break
         if policy.text is not None and not policy.allows(Action.WRITE, key):
             break
-        held = None if old is None else old[VALUE]
+        held = None if old is None else old.value
         more = KEY_MEMORY + len(key) + len(value) if held is None else len(value) - len(held)
         if more > 0 and grown + more > room:
             break
@@ -152,7 +152,7 @@ def _sets(
                 break
             saved.add(once, max(params.answered, once - UNANSWERED) + 1, _SAVED % shown)
             has_added = True
-        entry = (value, version, index, stamp, SET, database.number, key)
+        entry = LogEntry(value, version, index, stamp, SET, database.number, key)
         journal.add_prepared(entry)
         stamps.last = stamp
         if database.scans:

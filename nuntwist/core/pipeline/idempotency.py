@@ -33,7 +33,6 @@ from typing import Final
 from msgspec import json, structs
 
 from nuntwist.base.clock import IClock
-from nuntwist.base.log_entry import STAMP
 from nuntwist.base.metrics import Counters
 from nuntwist.base.recent import Recent
 from nuntwist.core.commit.journal import Journal
@@ -141,7 +140,7 @@ class IdempotencyTable:
         with that of a later position, so the format is a part of the protocol.
         """
         listing = self._catalogue.admin.find(database.name)
-        created = 0 if listing is None else listing[STAMP]
+        created = 0 if listing is None else listing.stamp
         return f"{login_index}-{created:x}"
 
     def once(

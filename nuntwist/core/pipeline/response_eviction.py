@@ -24,7 +24,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.base.log_entry import INDEX, REMOVE, VALUE, VERSION
+from nuntwist.base.log_entry import REMOVE
 from nuntwist.base.metrics import Counters
 from nuntwist.base.recent import Recent
 from nuntwist.core.pipeline.saved_responses import SAVED_RESULT, SavedResponses, decode_responses
@@ -163,10 +163,10 @@ def horizon(database: StoredDatabase, key: bytes) -> int:
 def restore_index(database: StoredDatabase) -> int:
     """Return the log index of the last restore into a database; 0 if there was none."""
     marker = database.find(RESTORED)
-    if marker is None or (value := marker[VALUE]) is None:
+    if marker is None or (value := marker.value) is None:
         return 0
     # Releases 2.0.0 to 2.2.0 rewrite the key at evictions, with that log index as its value.
-    return int(value) if value else marker[INDEX]
+    return int(value) if value else marker.index
 
 
 def _evicted_by_1_4(database: StoredDatabase, user: bytes) -> int:
@@ -176,5 +176,5 @@ def _evicted_by_1_4(database: StoredDatabase, user: bytes) -> int:
     if len(keys) < (_FULL_VISITOR_OF_1_4 if user else _FULL_TABLE_OF_1_4):
         return 0
     oldest = list(filter(None, map(database.find, islice(keys, _FULL_VISITOR_OF_1_4))))
-    is_from_1_4 = any(entry[VERSION] != RESPONSES_VERSION for entry in oldest)
-    return oldest[0][INDEX] if is_from_1_4 else 0
+    is_from_1_4 = any(entry.version != RESPONSES_VERSION for entry in oldest)
+    return oldest[0].index if is_from_1_4 else 0

@@ -20,7 +20,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import NodePart
-from nuntwist.base.log_entry import ADMIN_ID, SET, STAMP, LogEntry, stamp_at
+from nuntwist.base.log_entry import ADMIN_ID, SET, LogEntry, stamp_at
 from nuntwist.base.metrics import Counters
 from nuntwist.core.commit.node_state import NodeState
 from nuntwist.core.pipeline.idempotency import UNKNOWN, IdempotencyTable
@@ -121,7 +121,7 @@ def _slices(database: StoredDatabase, oldest_stamp: int) -> Iterator[list[bytes]
 
     def is_expired(key: bytes) -> bool:
         entry = database.find(key)
-        return key in database.response_sizes and entry is not None and entry[STAMP] < oldest_stamp
+        return key in database.response_sizes and entry is not None and entry.stamp < oldest_stamp
 
     if database.number == ADMIN_ID:
         # In `$admin`, the keys belong to nodes that forward writes, and are emptied instead of

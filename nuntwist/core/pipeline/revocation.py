@@ -31,7 +31,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.core.commit.node_state import NodeState
 from nuntwist.core.pipeline.arbitration import Arbitration
@@ -227,16 +227,16 @@ class AccessRevoker:
     def _apply_change(self, database: StoredDatabase, entry: LogEntry) -> None:
         """End the sessions and subscriptions that a change of users, permissions or rules
         forbids."""
-        key = entry[KEY]
+        key = entry.key
         if key.startswith(PERMISSION_PREFIX):
             name = key[len(PERMISSION_PREFIX) :]
             self._end_watches(database, None if name == ALL_USERS else name)
             self._arbitration.rights_changed(database)
         elif key in _OF_RULES:
             self._rules_changed(database)
-        elif key.startswith(USER_PREFIX) and entry[VALUE] is None:
+        elif key.startswith(USER_PREFIX) and entry.value is None:
             self._sign_out(database, key[len(USER_PREFIX) :])
-        elif key.startswith(SIGNED_OUT_PREFIX) and entry[VALUE] is not None:
+        elif key.startswith(SIGNED_OUT_PREFIX) and entry.value is not None:
             self._sign_out(database, key[len(SIGNED_OUT_PREFIX) :] or None)
 
     def _rules_changed(self, database: StoredDatabase) -> None:

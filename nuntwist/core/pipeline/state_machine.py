@@ -16,18 +16,12 @@ from nuntwist.base.log_entry import (
     BEGIN_EPOCH,
     CHECK_STATE,
     CREATE_DATABASE,
-    DATABASE,
     DROP_DATABASE,
     IN_RESOLUTION,
-    INDEX,
-    KEY,
-    KIND,
     NAME_DATABASE,
     PUBLISH,
     REMOVE,
     SET,
-    VALUE,
-    VERSION,
     LogEntry,
 )
 from nuntwist.core.commit.journal import Journal
@@ -118,10 +112,10 @@ class StateMachine:
         old = database.find(key)
         if old is not None:
             # The database keeps the first copy of a key, so a second one would waste memory.
-            key = old[KEY]
+            key = old.key
         try:
             entry = None
-            if old is not None and old[KIND] == SET:
+            if old is not None and old.kind == SET:
                 entry = self._journal.amend(old, value)
             entry = entry or self._journal.add(SET, database.number, key, value, version)
             self._store(database, entry)
@@ -149,17 +143,17 @@ class StateMachine:
     ) -> None:
         """Store the expiry time and the ephemeral owner of the key that ``changed`` has just
         written, or clear them if there are none. :class:`StoredLifetime` explains the arguments."""
-        key = changed[KEY]
-        if changed[VALUE] is not None and (expires or owner):
-            lifetime = StoredLifetime(changed[VERSION], expires, owner)
+        key = changed.key
+        if changed.value is not None and (expires or owner):
+            lifetime = StoredLifetime(changed.version, expires, owner)
             self.change(database, SET, LIFETIME_PREFIX + key, lifetime.encode())
         elif key in database.lifetimes.by_key:
             self.change(database, REMOVE, LIFETIME_PREFIX + key)
 
     def _store(self, database: StoredDatabase, entry: LogEntry) -> None:
         old = database.store(entry)
-        key = entry[KEY]
-        if entry[VALUE] is None:
+        key = entry.key
+        if entry.value is None:
             self._journal.purge_when_visible(database, entry)
         if key[:1] == b"$":
             for prefix, listener in self.entry_listeners.of_keys:
@@ -167,7 +161,7 @@ class StateMachine:
                     listener(database, entry)
         # Do not notify watchers when a key enters conflict resolution, because only its version
         # changes then, and not its value.
-        if entry[VERSION] != IN_RESOLUTION or version_of(old) == IN_RESOLUTION:
+        if entry.version != IN_RESOLUTION or version_of(old) == IN_RESOLUTION:
             self._batches.notify(database, entry)
 
     def decide(
@@ -190,7 +184,7 @@ class StateMachine:
 
     def apply(self, entry: LogEntry) -> None:
         """Apply a log entry, and notify the sessions concerned."""
-        kind = entry[KIND]
+        kind = entry.kind
         catalogue = self._catalogue
         if kind == CREATE_DATABASE:
             catalogue.create(entry)
@@ -200,22 +194,22 @@ class StateMachine:
             self._notify_listed(entry)
         elif kind == NAME_DATABASE:
             gone = catalogue.name_staged(entry)
-            if (restored := catalogue.by_id.get(entry[DATABASE])) is not None:
+            if (restored := catalogue.by_id.get(entry.database_id)) is not None:
                 restored.sort_by_age()
             self._remove(gone, replaced=True)
             self._notify_listed(entry)
         elif kind == CHECK_STATE:
             for listener in self.entry_listeners.of_checks:
-                listener(entry[INDEX])
+                listener(entry.index)
         elif kind == BEGIN_EPOCH:
-            is_barrier = bool(entry[KEY])
+            is_barrier = bool(entry.key)
             if not is_barrier:
                 for on_epoch in self.entry_listeners.of_epochs:
                     on_epoch()
         else:
-            database = catalogue.by_id.get(entry[DATABASE])
+            database = catalogue.by_id.get(entry.database_id)
             if database is not None and kind == PUBLISH:
-                self._changes.notifications.publish(database, entry[KEY], entry[VALUE] or b"")
+                self._changes.notifications.publish(database, entry.key, entry.value or b"")
             elif database is not None:
                 self._store(database, entry)
 
@@ -260,13 +254,13 @@ class StateMachine:
 
     def _notify_listed(self, log_entry: LogEntry) -> None:
         """Notify the watchers of the key in ``$admin`` that lists a created or dropped database."""
-        name = log_entry[KEY]
+        name = log_entry.key
         admin = self._catalogue.admin
         if name.startswith(STAGED):
             return
         entry = admin.find(name)
         if entry is None:
-            gone: LogEntry = (None, -1, log_entry[INDEX], 0, DROP_DATABASE, ADMIN_ID, name)
+            gone = LogEntry(None, -1, log_entry.index, 0, DROP_DATABASE, ADMIN_ID, name)
             self._batches.notify(admin, gone)
-        elif entry[VALUE] is not None:
+        elif entry.value is not None:
             self._batches.notify(admin, entry)

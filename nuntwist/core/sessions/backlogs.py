@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from nuntwist.base.log_entry import EXPIRED, KEY, VERSION
+from nuntwist.base.log_entry import EXPIRED
 from nuntwist.core.sessions.topics import KeyTopic, Sessions
 from nuntwist.model.queries.window import RowCursor
 
@@ -62,7 +62,7 @@ class Backlog:
         """Add the changes that the pattern's topic has recorded since the last call."""
         newest = self._sequences[-1] if self.keys else 0
         for entry in reversed(list(topic.since(newest))):
-            key = entry[KEY]
+            key = entry.key
             if key in self._sequence_of:
                 place = bisect_left(self._sequences, self._sequence_of[key])
                 del self.keys[place]
@@ -73,7 +73,7 @@ class Backlog:
             self.keys.append(key)
             self._sequences.append(sequence)
             self._sequence_of[key] = sequence
-            self.expired[key] = entry[VERSION] == EXPIRED
+            self.expired[key] = entry.version == EXPIRED
         if len(self.keys) > self._trim_above:
             # A session that the current pass has yet to visit may need all after ``floor``.
             self._trim(min(topic.floor, *self.cursors.values()))
@@ -187,9 +187,9 @@ class Backlogs:
         lag = self._lags[session]
         if not topic.is_pattern:
             for entry in topic.since(known):
-                if entry[KEY] not in lag.keys:
-                    self._charge(session, QUEUED_KEY_MEMORY + len(entry[KEY]))
-                lag.keys[entry[KEY]] = entry[VERSION] == EXPIRED
+                if entry.key not in lag.keys:
+                    self._charge(session, QUEUED_KEY_MEMORY + len(entry.key))
+                lag.keys[entry.key] = entry.version == EXPIRED
             return 0
         name = id(topic.sessions)
         if (backlog := self._backlogs.get(name)) is None:

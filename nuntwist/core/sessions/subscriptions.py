@@ -31,7 +31,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.client_memory import ClientMemory, shrink_if_sparse
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.core.protocol.calls.results import RightsChanged
@@ -180,8 +180,8 @@ class Subscriptions:
 
     def notify(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Notify the watchers of the key that a log entry has changed, in the current batch."""
-        key = entry[KEY]
-        value = entry[VALUE]
+        key = entry.key
+        value = entry.value
         if key[:2] == b"$$" and value is not None and is_secret(key):
             value = HIDDEN
         found = watchers_of(database, key)
@@ -215,8 +215,8 @@ class Subscriptions:
                 if value is None:
                     event = encoding.removed(key)
                 else:
-                    event = encoding.changed(key, value, entry[VERSION])
-                self._delivery.add_event(sessions, event, entry[INDEX])
+                    event = encoding.changed(key, value, entry.version)
+                self._delivery.add_event(sessions, event, entry.index)
 
     def sessions_of(self, database: StoredDatabase) -> dict[Session, None]:
         """Return the sessions that watch any key of a database, except those whose watches have

@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, Protocol, override
 
-from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.model.key_index import SortedIndex
 from nuntwist.model.prefixes import adjust_count
 from nuntwist.model.queries.window import ChangedRows, Difference, Window
@@ -107,11 +107,11 @@ class ChangeTracker:
         """
         if (topic := self.key_topics.get(id(sessions))) is None:
             # A key may have the very name of a pattern.
-            is_pattern = not is_named or entry[KEY].endswith(b"*")
+            is_pattern = not is_named or entry.key.endswith(b"*")
             topic = self.key_topics[id(sessions)] = KeyTopic(sessions, is_pattern)
         self.sequence = sequence = self.sequence + 1
-        topic.changes.pop(entry[KEY], None)
-        topic.changes[entry[KEY]] = sequence, entry
+        topic.changes.pop(entry.key, None)
+        topic.changes[entry.key] = sequence, entry
         topic.mark(sequence)
         if not topic.has_news:
             self.announce(topic)

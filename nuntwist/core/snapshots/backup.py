@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from twisted.internet.defer import Deferred
 
 from nuntwist import __version__
-from nuntwist.base.log_entry import INDEX, KEY, NO_EPOCH, LogEntry, stamp_milliseconds
+from nuntwist.base.log_entry import NO_EPOCH, LogEntry, stamp_milliseconds
 from nuntwist.core.commit.journal import Journal
 from nuntwist.model.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.model.database import SERVER_PREFIXES, SHARDS, StoredDatabase
@@ -87,8 +87,8 @@ class Archive:
         for shard in range(SHARDS):
             for entry in view.read(shard):
                 if self._for_member or not (
-                    entry[KEY].startswith(left_out)
-                    or (is_admins and (entry[INDEX], entry[KEY]) in self._listings)
+                    entry.key.startswith(left_out)
+                    or (is_admins and (entry.index, entry.key) in self._listings)
                 ):
                     yield entry
         view.close()

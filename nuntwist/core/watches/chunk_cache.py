@@ -20,7 +20,7 @@ from twisted.internet.interfaces import IDelayedCall
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import NodePart
 from nuntwist.base.limits import KEY_MEMORY
-from nuntwist.base.log_entry import EXPIRED, REMOVE, VALUE, LogEntry
+from nuntwist.base.log_entry import EXPIRED, REMOVE, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.core.sessions.watch_set import ReadScope
 from nuntwist.model.database import TOMBSTONE_VERSION, StoredDatabase
@@ -93,7 +93,7 @@ def encode_change(database: StoredDatabase, key: bytes, has_expired: bool) -> by
     entry = database.find(key)
     if entry is None:
         version = EXPIRED if has_expired else TOMBSTONE_VERSION
-        entry = None, version, 0, 0, REMOVE, 0, key
+        entry = LogEntry(None, version, 0, 0, REMOVE, 0, key)
     return encode_entry(entry)
 
 
@@ -165,7 +165,7 @@ class ChunkCache(NodePart):
         pairs = zip(keys, entries, strict=True)
         removed = {key: queue.expired.get(key, False) for key, entry in pairs if entry is None}
         key_bytes = KEY_MEMORY * count + sum(map(len, keys))
-        value_bytes = sum([len(entry[VALUE] or b"") for entry in entries if entry])
+        value_bytes = sum([len(entry.value or b"") for entry in entries if entry])
         size = _ITEM_MEMORY + len(message) + key_bytes + value_bytes
         chunk = CachedChunk(message, keys, following, removed, entries, size)
         # The end of a short queue must not displace the whole chunk that begins with the same key.

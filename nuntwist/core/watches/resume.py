@@ -22,14 +22,9 @@ from twisted.logger import Logger
 
 from nuntwist.base.log_entry import (
     ADMIN_ID,
-    DATABASE,
-    INDEX,
-    KEY,
-    KIND,
     NO_EPOCH,
     REMOVE,
     SET,
-    VALUE,
     Epoch,
 )
 from nuntwist.base.metrics import Counters
@@ -297,14 +292,14 @@ class ChangeHistory:
         end = min((before // BLOCK + 1) * BLOCK, self._journal.index)
         try:
             for entries in oplog.read(before):
-                if entries[0][INDEX] != block.last + 1:
+                if entries[0].index != block.last + 1:
                     break
                 for entry in entries[: end - block.last]:
                     block.last += 1
-                    size += len(entry[VALUE] or b"")
-                    block.size += _EACH + len(entry[KEY])
-                    if entry[KIND] in (SET, REMOVE):
-                        name = entry[DATABASE], entry[KEY]
+                    size += len(entry.value or b"")
+                    block.size += _EACH + len(entry.key)
+                    if entry.kind in (SET, REMOVE):
+                        name = entry.database_id, entry.key
                         if name not in block.indexes:
                             block.names.append(name)
                         block.indexes[name] = block.last

@@ -26,7 +26,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.core.commit.journal import Journal
 from nuntwist.core.commit.node_state import NodeState
@@ -518,12 +518,12 @@ class ChangeSender:
                 assert isinstance(topic, KeyTopic)
                 found = topic.since(known)
             for entry in found:
-                size += len(entry[KEY]) + len(entry[VALUE] or b"")
+                size += len(entry.key) + len(entry.value or b"")
                 if size > max_size:
                     return None
                 log_entries.append(entry)
             for entry in reversed(log_entries):
-                changed[entry[KEY]] = entry
+                changed[entry.key] = entry
         text = b""
         if changed or windows:
             entries = map(encode_entry, changed.values())

@@ -24,8 +24,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 import msgspec
+from msgspec import structs
 
-from nuntwist.base.log_entry import KEY, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.text import NotText, decode_text
 from nuntwist.core.operations.writes.foreign_entries import WrongEntry, printable
 from nuntwist.errors import CommandError, CorruptData, NodeError
@@ -54,14 +55,14 @@ def secured(
     if token is not None:
         yield entry(TOKEN_KEY, hash_secret(token), 0)
     for log_entry in entries:
-        key = log_entry[KEY]
-        value = log_entry[VALUE] or b""
+        key = log_entry.key
+        value = log_entry.value or b""
         if key == CONNECTIONS_KEY or (key == TOKEN_KEY and token is not None):
             continue
         if not (key == TOKEN_KEY or key.startswith(USER_PREFIX)) or _HASHED.match(value):
             yield log_entry
         elif value:
-            yield (hash_secret(value), *log_entry[1:])
+            yield structs.replace(log_entry, value=hash_secret(value))
 
 
 def with_token(name: bytes, entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
@@ -71,7 +72,7 @@ def with_token(name: bytes, entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
     """
     found = name == ADMIN_NAME
     for stored in entries:
-        found = found or stored[KEY] == TOKEN_KEY
+        found = found or stored.key == TOKEN_KEY
         yield stored
     if not found:
         raise NoToken(
@@ -114,9 +115,9 @@ class WrongLine(NodeError):
 
 def line_of(entry: LogEntry) -> str:
     """An entry as a line, without its line end."""
-    key = _quoted(entry[KEY].decode())
-    value = _quoted((entry[VALUE] or b"").decode())
-    return f'{{"key": {key}, "value": {value}, "version": {entry[VERSION]}}}'
+    key = _quoted(entry.key.decode())
+    value = _quoted((entry.value or b"").decode())
+    return f'{{"key": {key}, "value": {value}, "version": {entry.version}}}'
 
 
 def read_lines(lines: Iterable[bytes], name: str = "The file") -> Iterator[LogEntry]:
@@ -217,5 +218,5 @@ def of_admin(entries: Iterable[LogEntry]) -> list[LogEntry]:
     return [
         entry
         for entry in entries
-        if entry[VALUE] != NAMED and entry[KEY] not in (TOKEN_KEY, CONNECTIONS_KEY)
+        if entry.value != NAMED and entry.key not in (TOKEN_KEY, CONNECTIONS_KEY)
     ]

@@ -12,19 +12,14 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from itertools import chain
-from operator import itemgetter
+from operator import attrgetter
 
 from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import (
     ADMIN_ID,
-    DATABASE,
     DROP_DATABASE,
-    INDEX,
-    KEY,
-    KIND,
     NAME_DATABASE,
     NO_EPOCH,
-    STAMP,
     LogEntry,
     stamp_at,
     stamp_milliseconds,
@@ -133,7 +128,7 @@ class PointInTime:
             base = read_base(self._files, CLEANED)
         if batch is not None and batch.head.first <= self.index:
             logged = batch.head.epoch
-            self.stamp = batch.entries[self.index - batch.head.first][STAMP]
+            self.stamp = batch.entries[self.index - batch.head.first].stamp
         elif first <= self.index:
             raise Unreachable(
                 f"The backup is newer than this log or of another history: it ends at entry"
@@ -153,10 +148,10 @@ class PointInTime:
     def _check_newest(self, entries: Iterable[LogEntry]) -> None:
         """Check that the log has the backup's newest entry with the same timestamp. This detects a
         backup of another log even if the backup has no recorded epoch."""
-        newest = max(entries, key=itemgetter(INDEX), default=None)
+        newest = max(entries, key=attrgetter("index"), default=None)
         if newest is None:
             return
-        index = newest[INDEX]
+        index = newest.index
         if not index:
             raise Unreachable("The file is not a backup that a node has made")
         # Ignore damage here, because the replay does not need this part of the log.
@@ -164,7 +159,7 @@ class PointInTime:
             batch = next(read_batches(self._files, index), None)
             if self._epoch == NO_EPOCH and batch is not None and batch.head.first <= index:
                 logged = batch.entries[index - batch.head.first]
-                if logged[STAMP] != newest[STAMP]:
+                if logged.stamp != newest.stamp:
                     raise Unreachable(f"{_OTHER_HISTORY}: they differ at entry {index}")
 
     def _ids_of(self, head: ArchiveHead) -> dict[bytes, int]:
@@ -188,7 +183,7 @@ class PointInTime:
         # The database's id is unknown, so guess it: the token is written when the database is
         # created, so its log index is the id. If the token was changed later, the guess matches no
         # database, which `_check_guessed` detects.
-        guess = next((entry[INDEX] for entry in entries if entry[KEY] == TOKEN_KEY), 0)
+        guess = next((entry.index for entry in entries if entry.key == TOKEN_KEY), 0)
         if not guess:
             raise Unreachable("The file is not a backup that a node has made")
         database = self._catalogue.restore(guess, head.name, head.strategy)
@@ -217,7 +212,7 @@ class PointInTime:
                 # A running node may have removed the first segment since the check above.
                 self._check_follows(batch.head.first)
                 self.committed = max(self.committed, batch.head.committed)
-                stamp = batch.entries[-1][STAMP]
+                stamp = batch.entries[-1].stamp
                 if until.is_before(batch.head.last, stamp):
                     break
                 self._apply(batch.entries[self.index + 1 - batch.head.first :])
@@ -251,18 +246,18 @@ class PointInTime:
         for entry in entries:
             # A backup does not contain the internal keys for links to other replica sets, so skip
             # changes of those keys too.
-            if entry[KEY].startswith(LINK_PREFIX):
+            if entry.key.startswith(LINK_PREFIX):
                 continue
             catalogue.apply(entry)
-            if entry[KIND] == DROP_DATABASE:
-                self.absent.discard(entry[DATABASE])
-                self.half_restored.discard(entry[KEY])
-            elif entry[DATABASE] not in catalogue.by_id:
-                self.absent.add(entry[DATABASE])
-                if entry[KIND] == NAME_DATABASE:
-                    self.half_restored.add(entry[KEY])
-            elif entry[KIND] == NAME_DATABASE:
-                self.half_restored.discard(entry[KEY])
+            if entry.kind == DROP_DATABASE:
+                self.absent.discard(entry.database_id)
+                self.half_restored.discard(entry.key)
+            elif entry.database_id not in catalogue.by_id:
+                self.absent.add(entry.database_id)
+                if entry.kind == NAME_DATABASE:
+                    self.half_restored.add(entry.key)
+            elif entry.kind == NAME_DATABASE:
+                self.half_restored.discard(entry.key)
 
     def _check_guessed(self, start: int) -> None:
         """Raise Unreachable if the id of a database may have been guessed wrongly. The sign is that

@@ -9,7 +9,7 @@ from typing import IO, NamedTuple
 
 from msgspec import MsgspecError, json, structs
 
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.features.backups import validation
 from nuntwist.features.backups.selection import ArchivePass
 from nuntwist.model.file_records import (
@@ -34,9 +34,9 @@ class Reference(NamedTuple):
 def portable_record(entry: LogEntry) -> tuple[str, FileRecord] | None:
     """Return the id and the record in an entry, without the uploader's address and the sweep's
     mark. Return None if the entry is invalid, or if no key has ever had the object."""
-    file_id = entry[KEY].removeprefix(FILE_PREFIX).decode("ascii", "replace")
+    file_id = entry.key.removeprefix(FILE_PREFIX).decode("ascii", "replace")
     with suppress(MsgspecError, ValueError, RecursionError):
-        record = json.decode(entry[VALUE] or b"", type=FileRecord)
+        record = json.decode(entry.value or b"", type=FileRecord)
         if FILE_ID.fullmatch(file_id) and record.key and not record.expires:
             return file_id, structs.replace(record, address="", unreferenced_since=0)
     return None
@@ -75,12 +75,12 @@ class References:
             self._database = piece.name
         else:
             for entry in piece:
-                value = entry[VALUE] or b""
-                if entry[KEY].startswith(FILE_PREFIX):
+                value = entry.value or b""
+                if entry.key.startswith(FILE_PREFIX):
                     if found := portable_record(entry):
                         self.records.append(Reference(self._database, *found))
                 elif b'"file"' in value and (file_id := named_file(value)):
-                    self._named[self._database, entry[KEY]] = file_id
+                    self._named[self._database, entry.key] = file_id
 
     def used(self, names: Collection[str] = ()) -> list[Reference]:
         """Return the files that keys have, in the named databases or else in all."""
@@ -111,10 +111,10 @@ def with_records_first(
             if file.database == name and file.record.key.encode() not in lost:
                 yield validation.entry(record_key(file.file_id), file.record.encode(), 0)
         for entry in reading.entries(name):
-            value = entry[VALUE] or b""
-            if entry[KEY] in lost and named_file(value) == lost[entry[KEY]]:
-                yield (with_file(value, None), *entry[1:])
-            elif not entry[KEY].startswith(FILE_PREFIX):
+            value = entry.value or b""
+            if entry.key in lost and named_file(value) == lost[entry.key]:
+                yield structs.replace(entry, value=with_file(value, None))
+            elif not entry.key.startswith(FILE_PREFIX):
                 yield entry
 
     return archive_of(head, [rewritten(database.name) for database in head.databases])

@@ -31,14 +31,10 @@ from nuntwist.base.limits import INTERNAL_KEY_MEMORY, memory_growth
 from nuntwist.base.log_entry import (
     ADMIN_ID,
     CREATE_DATABASE,
-    DATABASE,
     IN_RESOLUTION,
-    KEY,
     NAME_DATABASE,
     REMOVE,
     SET,
-    VALUE,
-    VERSION,
     LogEntry,
     stamp_milliseconds,
 )
@@ -287,10 +283,10 @@ class Restore:
         """The keys of ``$admin``, without those that only the server writes."""
         catalogue = self._catalogue
         return [
-            entry[KEY]
+            entry.key
             for shard in range(SHARDS)
             for entry in catalogue.admin.entries(shard)
-            if not is_listing(entry, catalogue.by_id) and not entry[KEY].startswith(SERVER_PREFIXES)
+            if not is_listing(entry, catalogue.by_id) and not entry.key.startswith(SERVER_PREFIXES)
         ]
 
     def _target_for(self, database: DatabaseHead) -> StoredDatabase | None:
@@ -315,7 +311,7 @@ class Restore:
         name = STAGED + database.name
         value = database.strategy + b" "
         entry = self._state.decide(CREATE_DATABASE, None, name, value)
-        staged = self._staged[database.name] = self._catalogue.by_id[entry[DATABASE]]
+        staged = self._staged[database.name] = self._catalogue.by_id[entry.database_id]
         self._mark_restored(staged)
         return staged
 
@@ -337,9 +333,9 @@ class Restore:
         self._count += len(entries)
         merging = database.name in self._catalogue.by_name
         for entry in entries:
-            key = entry[KEY]
-            value = entry[VALUE]
-            version = entry[VERSION]
+            key = entry.key
+            value = entry.value
+            version = entry.version
             if key == CONNECTIONS_KEY or (database.number == ADMIN_ID and is_local(key)):
                 continue
             check_entry(entry)
@@ -380,11 +376,11 @@ class Restore:
         if database.name in self._catalogue.by_name:
             self._merged_files.add_record(database, file_id, record)
         else:
-            self._state.change(database, SET, entry[KEY], record.encode())
+            self._state.change(database, SET, entry.key, record.encode())
 
     def _check_room(self, database: StoredDatabase, entry: LogEntry) -> None:
         """Raise CommandError if storing an entry would exceed the memory limit."""
-        more = memory_growth(database.find(entry[KEY]), entry[KEY], entry[VALUE])
+        more = memory_growth(database.find(entry.key), entry.key, entry.value)
         if more > 0 and not self._catalogue.memory.fits(more + self._reserved):
             raise self._no_room()
 
@@ -400,13 +396,13 @@ class Restore:
                 raise self._no_room()
 
     def _merge(self, database: StoredDatabase, entry: LogEntry) -> None:
-        key = entry[KEY]
-        version = entry[VERSION]
+        key = entry.key
+        version = entry.version
         if self._exclusions is RestoreExclusions.CREDENTIALS and is_credential(key):
-            self.left_out.add_credential(database, key, entry[VALUE])
+            self.left_out.add_credential(database, key, entry.value)
             return
         if key == RULES_KEY and self._keeps_rules and database.rules is not None:
-            if entry[VALUE] != database.value(RULES_KEY):
+            if entry.value != database.value(RULES_KEY):
                 self.left_out.rules.add(database.name.decode())
             return
         if key == ANONYMOUS_KEY or (
@@ -427,16 +423,16 @@ class Restore:
             # occurrence.
             renumbered.pop(key, None)
         version = max(version, held + 1)
-        value = self._merged_files.value_for(database, key, entry[VALUE], version)
+        value = self._merged_files.value_for(database, key, entry.value, version)
         self._state.change(database, SET, key, value, version)
 
     def _set_if_missing(self, database: StoredDatabase, entry: LogEntry) -> None:
-        key = entry[KEY]
+        key = entry.key
         if key.startswith(LIFETIME_PREFIX):
             if self._has_read_keys:
                 raise CommandError(b"the mode missing needs the lifetimes before the keys")
             about = key.removeprefix(LIFETIME_PREFIX)
-            self._archived_lifetimes[about] = StoredLifetime.decode(entry[VALUE])
+            self._archived_lifetimes[about] = StoredLifetime.decode(entry.value)
         elif key.startswith(FILE_PREFIX):
             self._set_file(database, entry)
         if key.startswith((b"$$", CONFLICT_PREFIX)) or key == CONNECTIONS_KEY:
@@ -444,7 +440,7 @@ class Restore:
         check_entry(entry)
         self._has_read_keys = True
         lifetime = self._archived_lifetimes.get(key)
-        if lifetime is not None and lifetime.version != entry[VERSION]:
+        if lifetime is not None and lifetime.version != entry.version:
             lifetime = None
         if database.value(key) is not None:
             self.left_out.existing += 1
@@ -452,8 +448,8 @@ class Restore:
             self.left_out.ended += 1
         else:
             self._check_room(database, entry)
-            version = max(entry[VERSION], 0)
-            value = self._merged_files.value_for(database, key, entry[VALUE], version)
+            version = max(entry.version, 0)
+            value = self._merged_files.value_for(database, key, entry.value, version)
             # Set the TTL together with the key. If the merge were interrupted in between, a second
             # merge would skip the existing key, which would then never expire.
             changed = self._state.change(database, SET, key, value, version)
@@ -465,15 +461,15 @@ class Restore:
         return 0 < lifetime.expires <= stamp_milliseconds(self._journal.stamps.wall())
 
     def _set_conflict(self, database: StoredDatabase, entry: LogEntry, merging: bool) -> None:
-        value = entry[VALUE] or b""
+        value = entry.value or b""
         message = None if merging else value
         if not value.startswith(RESOLVED):
             fits = not merging and database.strategy == b"arbiter"
             name = database.name.removeprefix(STAGED)
-            message = conflict_in(name, entry[KEY], value) if fits else None
+            message = conflict_in(name, entry.key, value) if fits else None
             self._skipped_conflicts += message is None
         if message is not None:
-            self._state.change(database, SET, entry[KEY], message, max(entry[VERSION], 0))
+            self._state.change(database, SET, entry.key, message, max(entry.version, 0))
 
     def _check_conflicts(self) -> None:
         """Make restored write conflicts consistent: unlock each key that waits for arbitration but
@@ -555,7 +551,7 @@ class Restore:
 
     def _set_lifetimes(self) -> Iterator[None]:
         for count, (database, entry) in enumerate(self._lifetimes, 1):
-            self._set_lifetime(database, entry[KEY].removeprefix(LIFETIME_PREFIX), entry[VALUE])
+            self._set_lifetime(database, entry.key.removeprefix(LIFETIME_PREFIX), entry.value)
             if count % AT_ONCE == 0:
                 yield None
 
@@ -608,7 +604,7 @@ class Restore:
                 if key not in self._admin:
                     self._state.change(catalogue.admin, REMOVE, key)
             for key, entry in self._admin.items():
-                self._state.change(catalogue.admin, SET, key, entry[VALUE], max(entry[VERSION], 0))
+                self._state.change(catalogue.admin, SET, key, entry.value, max(entry.version, 0))
 
     def close(self) -> None:
         """Drop the hidden databases that this restore was filling, unless it was committed."""

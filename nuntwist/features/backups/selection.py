@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from secrets import token_hex
 from typing import IO
 
-from nuntwist.base.log_entry import KEY, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.features.backups import validation
 from nuntwist.features.backups.credentials import is_credential
 from nuntwist.model.database import HAD_RULES_KEY, LIFETIME_PREFIX, RULES_KEY, TOKEN_KEY
@@ -57,13 +57,13 @@ class RestoreSelection:
         """Whether no key is selected. The arguments and errors are those of :meth:`archive`."""
         reading = ArchivePass(file)
         names = [database.name for database in head.databases if database.name in self.names]
-        return not any(self._wants(entry[KEY]) for name in names for entry in reading.entries(name))
+        return not any(self._wants(entry.key) for name in names for entry in reading.entries(name))
 
     def _entries(
         self, name: bytes, first_pass: ArchivePass, second_pass: ArchivePass
     ) -> Iterator[LogEntry]:
         for entry in first_pass.entries(name):
-            key = entry[KEY]
+            key = entry.key
             if key.startswith(LIFETIME_PREFIX) and self._wants(key.removeprefix(LIFETIME_PREFIX)):
                 yield entry
         if self.new_name is not None:
@@ -72,7 +72,7 @@ class RestoreSelection:
             # used to sign the tokens of anonymous users.
             yield validation.entry(TOKEN_KEY, token_hex(32).encode(), 0)
         for entry in second_pass.entries(name):
-            key = entry[KEY]
+            key = entry.key
             if self.new_name is not None and key in (RULES_KEY, HAD_RULES_KEY):
                 yield validation.entry(HAD_RULES_KEY, b"true", 0)
             elif key.startswith(FILE_PREFIX):

@@ -7,7 +7,7 @@ members, are skipped.
 
 from typing import Final
 
-from nuntwist.base.log_entry import INDEX, KEY, SET, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.core.operations.writes.foreign_entries import WrongEntry, check, printable
 from nuntwist.errors import CommandError
 from nuntwist.model.database import (
@@ -30,7 +30,7 @@ def entry(key: bytes, value: bytes, version: int) -> LogEntry:
     check(key, value, version)
     if len(key) + len(value) > LARGEST:
         raise WrongEntry(f"the key and the value have over {LARGEST} bytes")
-    return value, version, 0, 0, SET, 0, key
+    return LogEntry(value, version, 0, 0, SET, 0, key)
 
 
 def is_name(name: bytes) -> bool:
@@ -44,9 +44,9 @@ def check_entry(entry: LogEntry) -> None:
     :raise CommandError: if no client could have set it.
     """
     try:
-        check(entry[KEY], entry[VALUE] or b"", entry[VERSION])
+        check(entry.key, entry.value or b"", entry.version)
     except WrongEntry as error:
-        what = b"%b: %b" % (printable(entry[KEY]), str(error).encode())
+        what = b"%b: %b" % (printable(entry.key), str(error).encode())
         raise CommandError(b"the backup contains an invalid entry: " + what) from None
 
 
@@ -77,5 +77,5 @@ def is_local(key: bytes) -> bool:
 
 def is_listing(entry: LogEntry, by_id: dict[int, StoredDatabase]) -> bool:
     """Whether an entry of ``$admin`` is the key that the server creates to list a database."""
-    database = by_id.get(entry[INDEX])
-    return database is not None and database.name == entry[KEY]
+    database = by_id.get(entry.index)
+    return database is not None and database.name == entry.key

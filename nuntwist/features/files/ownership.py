@@ -17,7 +17,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
-from nuntwist.base.log_entry import INDEX, SET
+from nuntwist.base.log_entry import SET
 from nuntwist.core.pipeline.state_machine import StateMachine
 from nuntwist.features.files.stores import FileStore, FolderStore
 from nuntwist.model.catalogue import Catalogue
@@ -54,7 +54,7 @@ class Ownership:
     def has_copied_id(self) -> bool:
         """Whether the id is still that of the deployment from which the data came."""
         entry = self._catalogue.admin.find(DEPLOYMENT_KEY)
-        return entry is not None and entry[INDEX] <= self._copied_until
+        return entry is not None and entry.index <= self._copied_until
 
     def log_id(self, *, replace: bool = False) -> bytes:
         """Write the deployment id to the log, and return it.

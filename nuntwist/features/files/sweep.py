@@ -22,7 +22,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import FeaturePart
-from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
+from nuntwist.base.log_entry import REMOVE, SET, LogEntry
 from nuntwist.core.pipeline.pipeline import Pipeline
 from nuntwist.core.snapshots.snapshotter import Snapshotter
 from nuntwist.errors import CommandError, ErrorKind, StorageUnavailable
@@ -211,7 +211,7 @@ class Sweeper(FeaturePart):
     def _on_record(self, database: StoredDatabase, entry: LogEntry) -> None:
         if not self._node_state.is_primary:
             return
-        file_id = entry[KEY].removeprefix(FILE_PREFIX).decode("ascii", "replace")
+        file_id = entry.key.removeprefix(FILE_PREFIX).decode("ascii", "replace")
         if file_id in database.files.unfinished:
             self._tickets_since_claim += 1
         # Claim the store with the first file, before a copy of this deployment can.

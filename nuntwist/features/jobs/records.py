@@ -10,7 +10,7 @@ from secrets import token_hex
 from typing import Final
 
 from nuntwist.base.limits import VISITOR_PERCENT
-from nuntwist.base.log_entry import INDEX, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.errors import ALREADY_LOGGED, Error, ErrorKind, UsageError
 from nuntwist.model.database import JOB_PREFIX, StoredDatabase
 from nuntwist.model.jobs import Header, header_of
@@ -82,10 +82,10 @@ def find(database: StoredDatabase, job_id: bytes) -> LogEntry | None:
 
 def arguments_of(entry: LogEntry) -> bytes:
     """Return the arguments of a job, as JSON."""
-    return (entry[VALUE] or b"").partition(b"\t")[2]
+    return (entry.value or b"").partition(b"\t")[2]
 
 
 def is_held(database: StoredDatabase, entry: LogEntry, header: Header) -> bool:
     """Whether a job is held: it came from a restore or a copy, and does not run until the admin
     releases it. A repeating job is never held."""
-    return entry[INDEX] < database.job_hold.before and not header.repeats
+    return entry.index < database.job_hold.before and not header.repeats

@@ -18,7 +18,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import FeaturePart
-from nuntwist.base.log_entry import IN_RESOLUTION, KEY, REMOVE, STAMP, VALUE, stamp_milliseconds
+from nuntwist.base.log_entry import IN_RESOLUTION, REMOVE, stamp_milliseconds
 from nuntwist.base.metrics import Counters
 from nuntwist.core.pipeline.batches import Batches
 from nuntwist.core.pipeline.state_machine import StateMachine
@@ -276,8 +276,8 @@ class Links(FeaturePart):
             yield None
         for shard in database.shards:
             for entry in tuple(shard.values()):
-                if entry[VALUE] is not None and entry[KEY].startswith(LINK_PREFIX):
-                    self.state.change(database, REMOVE, entry[KEY])
+                if entry.value is not None and entry.key.startswith(LINK_PREFIX):
+                    self.state.change(database, REMOVE, entry.key)
                 # Check before yielding: the database may be linked again during the pause, and the
                 # new link keys must not be removed.
                 if database.links is None:
@@ -470,7 +470,7 @@ def _describe(database: StoredDatabase, status: LinkStatus, direction: str) -> L
     contact = status.last_contact
     stored = database.find(PEER_PREFIX + (status.site or status.name).encode())
     if contact is None and stored is not None:
-        contact = stamp_milliseconds(stored[STAMP]) / 1e3
+        contact = stamp_milliseconds(stored.stamp) / 1e3
     lag = round(status.lag, 3)
     connected = status.is_connected
     # Omit the clock skew of a disconnected link, because the measurement may be outdated.

@@ -19,13 +19,8 @@ from msgspec import Struct, json, structs
 from nuntwist.base.log_entry import (
     EXPIRED,
     IN_RESOLUTION,
-    INDEX,
-    KEY,
     REMOVE,
     SET,
-    STAMP,
-    VALUE,
-    VERSION,
     LogEntry,
     stamp_milliseconds,
 )
@@ -113,20 +108,20 @@ def record_of(database: StoredDatabase, key: bytes) -> Record:
         # To save space, the stored CRDT state omits a value that equals the key's current value.
         # Fill it in again.
         record.entries = [
-            structs.replace(part, value=entry[VALUE])
+            structs.replace(part, value=entry.value)
             if part.kind is CrdtKind.VALUE and part.value is None and entry is not None
             else part
             for part in record.entries
         ]
         return record
     lifetime = database.lifetimes.of(entry)
-    if entry is None or entry[VALUE] is None or (lifetime and lifetime.owner):
+    if entry is None or entry.value is None or (lifetime and lifetime.owner):
         return Record()
     assert database.links is not None
-    replica_id = database.links.replica_id_at(entry[INDEX])
+    replica_id = database.links.replica_id_at(entry.index)
     expires = lifetime.expires if lifetime else 0
-    value = counts.without_counts(database, key, entry[VALUE])
-    return Record([CrdtEntry(replica_id, entry[INDEX], entry[STAMP], value, expires)])
+    value = counts.without_counts(database, key, entry.value)
+    return Record([CrdtEntry(replica_id, entry.index, entry.stamp, value, expires)])
 
 
 def is_empty(database: StoredDatabase) -> bool:
@@ -208,7 +203,7 @@ class Site:
     def claim(self, first: int) -> None:
         """Attribute the writes at or after the log index ``first`` to the current replica id. Most
         keys then need no stored :class:`Record`, because their log index identifies the writer."""
-        self._last_write = self.store(OWN_PREFIX + self.replica_id.encode(), b"%d" % first)[INDEX]
+        self._last_write = self.store(OWN_PREFIX + self.replica_id.encode(), b"%d" % first).index
 
     def before_write(self, key: bytes, needs_record: bool) -> Record | None:
         """Prepare a local write, and return what :meth:`after_write` needs.
@@ -245,32 +240,32 @@ class Site:
         if held is not None:
             lifetime = self.database.lifetimes.of(entry)
             # Ephemeral keys are not replicated, so other sites see such a write as a removal.
-            value = None if lifetime and lifetime.owner else entry[VALUE]
+            value = None if lifetime and lifetime.owner else entry.value
             if value is None and crdt.shown(held.entries) is None:
                 return
             kind = CrdtKind.REMOVAL if value is None else CrdtKind.VALUE
             expires = lifetime.expires if lifetime and value is not None else 0
-            value = counts.without_counts(self.database, entry[KEY], value)
-            stamp = self._journal.stamps.wall() if self._is_ahead(entry[STAMP]) else entry[STAMP]
-            write = CrdtEntry(self.replica_id, entry[INDEX], stamp, value, expires, kind)
+            value = counts.without_counts(self.database, entry.key, value)
+            stamp = self._journal.stamps.wall() if self._is_ahead(entry.stamp) else entry.stamp
+            write = CrdtEntry(self.replica_id, entry.index, stamp, value, expires, kind)
             if by is None or value is None:
                 entries = crdt.after_write(held.entries, write)
                 # Keep a tombstone if access rules depend on whether this key exists, so that even a
                 # site that never held the key forwards the removal ahead of later values.
-                if not entries and self.key_groups.is_looked_up(entry[KEY]):
+                if not entries and self.key_groups.is_looked_up(entry.key):
                     entries = [write]
             else:
                 entries = crdt.after_increment(held.entries, write, by)
             context_number = (
                 held.context_number if held.context_number in self.links.contexts else 0
             )
-            is_plain = value is not None and entries == [write] and stamp == entry[STAMP]
-            self._store_record(entry[KEY], entries, context_number, is_plain)
-        if entry[KEY] in self.database.conflicts and not is_response:
+            is_plain = value is not None and entries == [write] and stamp == entry.stamp
+            self._store_record(entry.key, entries, context_number, is_plain)
+        if entry.key in self.database.conflicts and not is_response:
             # Update the keys through which arbiters see this key's conflicting values. A set or a
             # removal replaces all those values, whereas an increment keeps them.
-            _offer_to_arbiters(self._state, self.database, entry[KEY], crdt.ranked(entries)[1:])
-        self._last_write = entry[INDEX]
+            _offer_to_arbiters(self._state, self.database, entry.key, crdt.ranked(entries)[1:])
+        self._last_write = entry.index
         if self.on_change:
             self._changed()
 
@@ -366,7 +361,7 @@ class Site:
         """Whether a key has a value that links replicate. Ephemeral keys are not replicated."""
         entry = self.database.find(key)
         lifetime = self.database.lifetimes.of(entry)
-        return entry is not None and entry[VALUE] is not None and not (lifetime and lifetime.owner)
+        return entry is not None and entry.value is not None and not (lifetime and lifetime.owner)
 
     def chunk(self, keys: Sequence[bytes], known: VersionVector, size: int) -> Chunk:
         """Build a chunk from as many of the keys as fit, but at least one.
@@ -497,7 +492,7 @@ class Site:
         state = self._state
         shown = crdt.shown(entries)
         old = database.find(key)
-        value = None if old is None else old[VALUE]
+        value = None if old is None else old.value
         lifetime = database.lifetimes.of(old)
         expires, owner = (lifetime.expires, lifetime.owner) if lifetime else (0, b"")
         if shown is None:
@@ -555,7 +550,7 @@ class Site:
         """Delete the tombstone of a removed key."""
         held = self.before_write(key, needs_record=True) or Record()
         context_number = held.context_number if held.context_number in self.links.contexts else 0
-        self._last_write = self._store_record(key, (), context_number)[INDEX]
+        self._last_write = self._store_record(key, (), context_number).index
         self._changed()
 
 
@@ -600,10 +595,10 @@ def _offer_to_arbiters(
                 state.change(database, REMOVE, conflict)
     for conflict, sibling in offers.items():
         if entry is not None and database.value(conflict) is None:
-            about = (_number_of(sibling), database.name, entry[VERSION], key)
-            values = entry[VALUE] or b"", sibling.value or b""
+            about = (_number_of(sibling), database.name, entry.version, key)
+            values = entry.value or b"", sibling.value or b""
             text = b"resolve %d %b %d %b %b %b" % (*about, *values)
-            state.change(database, SET, conflict, text, max(0, entry[VERSION] + 1))
+            state.change(database, SET, conflict, text, max(0, entry.version + 1))
 
 
 def _number_of(sibling: CrdtEntry) -> int:

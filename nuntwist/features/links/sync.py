@@ -20,7 +20,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from nuntwist.base.log_entry import INDEX
 from nuntwist.core.commit.journal import Journal
 from nuntwist.core.watches.resume import BLOCK, MAX_READ, ChangeHistory
 from nuntwist.features.links.crdt import beyond
@@ -234,7 +233,7 @@ class Sync:
 
     def _last_change(self, key: bytes) -> int:
         entries = map(self._site.database.find, (key, RECORD_PREFIX + key))
-        return max(0 if entry is None else entry[INDEX] for entry in entries)
+        return max(0 if entry is None else entry.index for entry in entries)
 
     def _chunk_of(self, group_number: int, waiting: deque[Cursor]) -> Chunk:
         """Build a chunk from the keys at the front of the queue, and remove them from the queue."""

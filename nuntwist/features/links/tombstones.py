@@ -13,7 +13,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
-from nuntwist.base.log_entry import INDEX, STAMP, stamp_milliseconds
+from nuntwist.base.log_entry import stamp_milliseconds
 from nuntwist.base.metrics import Counters
 from nuntwist.features.links.crdt import CrdtKind
 from nuntwist.features.links.site import Site, record_of
@@ -38,7 +38,7 @@ def drop_old_tombstones(site: Site, now: float) -> Iterator[None]:
     key = b""
     while (key := next(valueless.irange(key, END, (False, False)), END)) != END:
         stored = site.database.find(RECORD_PREFIX + key)
-        is_old = stored and stamp_milliseconds(stored[STAMP]) / 1e3 < now - HORIZON_SECONDS
+        is_old = stored and stamp_milliseconds(stored.stamp) / 1e3 < now - HORIZON_SECONDS
         if is_old and key not in site.links.context_only:
             site.forget_removal(key)
         yield None
@@ -89,7 +89,7 @@ class TombstoneLimit:
         is_tombstone = entries and all(
             entry.kind is CrdtKind.REMOVAL and not entry.cuts for entry in entries
         )
-        return stored[INDEX] if is_tombstone else None
+        return stored.index if is_tombstone else None
 
     def _forget(self, key: bytes) -> None:
         self._site.forget_removal(key)

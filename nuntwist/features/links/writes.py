@@ -5,7 +5,6 @@ from typing import Final, override
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY
-from nuntwist.base.log_entry import VALUE
 from nuntwist.core.operations.writes.conventions import CONVENTIONS
 from nuntwist.core.operations.writes.hooks import ChangeHooks, Store
 from nuntwist.core.operations.writes.plan import PlannedChange
@@ -78,7 +77,7 @@ def _added(change: PlannedChange) -> int | None:
     if change.write is None or change.write.kind != "increment":
         return None
     lowest, highest = CONVENTIONS["classic"].sums
-    before = b"0" if change.old is None else change.old[VALUE]
+    before = b"0" if change.old is None else change.old.value
     old, new = (
         json_values.whole_number(value or b"", lowest, highest) for value in (before, change.value)
     )

@@ -16,7 +16,7 @@ slices.
 from collections.abc import Callable, Collection, Iterator
 from typing import Final, Protocol, override
 
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.errors import CommandError, ErrorKind
 from nuntwist.model.database import StoredDatabase, is_secret
 from nuntwist.model.key_index import BATCH
@@ -132,24 +132,24 @@ class ArrayIndex(FieldIndex):
 
     def _items_of(self, entry: LogEntry) -> list[bytes] | None:
         # A filter on a secret would let a client guess its value.
-        if is_secret(entry[KEY]):
+        if is_secret(entry.key):
             return []
-        return items_of(entry[KEY], parsed_once(entry[VALUE]), self._paths)
+        return items_of(entry.key, parsed_once(entry.value), self._paths)
 
     def _register(self, entry: LogEntry) -> list[bytes]:
         """Return the items of a new value, and record whether it is oversized."""
         items = self._items_of(entry)
         if items is None:
-            self.oversized[entry[KEY]] = None
+            self.oversized[entry.key] = None
             self.size += EACH
             return []
-        if len(entry[VALUE] or b"") > LONG_VALUE:
-            self._items_of_long[entry[KEY]] = items
+        if len(entry.value or b"") > LONG_VALUE:
+            self._items_of_long[entry.key] = items
         return items
 
     def _unregister(self, entry: LogEntry) -> list[bytes]:
         """Undo :meth:`_register`, and return the same items."""
-        key = entry[KEY]
+        key = entry.key
         if key in self.oversized:
             del self.oversized[key]
             self.size -= EACH
@@ -197,7 +197,7 @@ class ArrayIndex(FieldIndex):
             while self._backlog and work < BATCH:
                 key, old = self._backlog.popitem()
                 entry = self._find(key)
-                text = entry and entry[VALUE]
+                text = entry and entry.value
                 work += 1 + len(text or b"") // BYTES_PER_KEY
                 work += self._apply(old, None if text is None else entry)
         self.is_complete = True
@@ -213,7 +213,7 @@ class ArrayIndex(FieldIndex):
                 continue
             added = self._register(entry)
             items += added
-            cost += len(entry[VALUE] or b"") + BYTES_PER_KEY * len(added)
+            cost += len(entry.value or b"") + BYTES_PER_KEY * len(added)
             if cost >= STEP_BYTES:
                 break
         return items, cost

@@ -26,7 +26,7 @@ from functools import lru_cache
 from itertools import accumulate
 from typing import Any, Final, override
 
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.model.database import StoredDatabase, is_secret
 from nuntwist.model.json_values import parsed, parsed_in_part
 from nuntwist.model.key_index import BATCH, SortedIndex
@@ -190,13 +190,13 @@ class FieldIndex(SortedIndex):
         return bool(clip(self._ranges, key, key + NEXT) and (not self._shows or self._shows(key)))
 
     def _item(self, entry: LogEntry) -> bytes:
-        key = entry[KEY]
+        key = entry.key
         if not self._paths:
             return key
         # Sort secrets as null, or a client could find their value by bisecting with query bounds.
-        value = None if is_secret(key) else parsed_once(entry[VALUE])
+        value = None if is_secret(key) else parsed_once(entry.value)
         item = sort_key_of_fields(value, self._paths) + key
-        if len(entry[VALUE] or b"") > LONG_VALUE:
+        if len(entry.value or b"") > LONG_VALUE:
             self._of_long[key] = item
         return item
 
@@ -208,7 +208,7 @@ class FieldIndex(SortedIndex):
 
     def _update(self, key: bytes, old: LogEntry | None, new: LogEntry | None) -> None:
         before = None if old is None else self._of_long.pop(key, None) or self._item(old)
-        after = new and self._item(new)
+        after = None if new is None else self._item(new)
         if before != after:
             if before is not None:
                 self._put(before, False)
@@ -283,7 +283,7 @@ class FieldIndex(SortedIndex):
             keys = list(filter(self._shows, keys))
         if not (keys and self._paths):
             return keys, 0
-        texts = [(entry and entry[VALUE]) or b"" for entry in map(self._find, keys)]
+        texts = [(entry and entry.value) or b"" for entry in map(self._find, keys)]
         if (read := sum(map(len, texts))) > STEP_BYTES:
             sums = list(accumulate(map(len, texts)))
             last = bisect_left(sums, STEP_BYTES)

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import json
 
-from nuntwist.base.log_entry import KEY, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.model.database import StoredDatabase
 from nuntwist.model.json_values import encode_entry
 from nuntwist.model.queries.query import Selection
@@ -208,7 +208,7 @@ class Window:
             texts = []
             for entry in self.entries(self._keys_of(self._names)):
                 # Check the size first, so that a value which cannot fit is not encoded.
-                if len(entry[KEY]) + len(entry[VALUE] or b"") > room:
+                if len(entry.key) + len(entry.value or b"") > room:
                     return None
                 texts.append(encode_entry(entry))
                 room -= len(texts[-1]) + 1
@@ -322,7 +322,7 @@ class Window:
         """Return the key of a row as the database's own object, which takes no further memory."""
         key = self._sorted_index.key_of(name)
         entry = self._database.find(key)
-        return key if entry is None else entry[KEY]
+        return key if entry is None else entry.key
 
     def _set(self, name: bytes, count: int, before: dict[bytes, int]) -> None:
         had = self._counts.pop(name, 0)

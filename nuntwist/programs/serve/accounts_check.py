@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import override
 
 from nuntwist.accounts.config import SQLITE_FILE
-from nuntwist.base.log_entry import INDEX
 from nuntwist.errors import StartError
 from nuntwist.model.access.rules.parser import rules_of
 from nuntwist.model.database import RULES_KEY
@@ -52,7 +51,7 @@ class AccountsCheck(ServicePart):
             return False
         database = service.node.core.catalogue.by_name.get(service.config.app_database.encode())
         entry = None if database is None else database.find(RULES_KEY)
-        if database is None or entry is None or entry[INDEX] > service.inherited_index:
+        if database is None or entry is None or entry.index > service.inherited_index:
             return False
         rules = rules_of(database)
         return rules is not None and bool(rules.accounts)

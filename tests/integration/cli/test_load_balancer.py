@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from nuntwist.base.log_entry import SET, Epoch
+from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.cli import _SUBCOMMANDS, main
 from nuntwist.storage.oplog.record import encode
 from nuntwist.storage.oplog.segment import SEGMENT_HEAD
@@ -164,7 +164,7 @@ def write_inputs() -> None:
     Path("data.jsonl").write_text("".join(f"{json.dumps(row)}\n" for row in rows))
     Path("photo.txt").write_text(os.urandom(3_000_000).hex())
     Path("secret.txt").write_text("s" * 32)
-    entry = (b"v", 0, 101, 1, SET, 99_999, b"k")
+    entry = LogEntry(b"v", 0, 101, 1, SET, 99_999, b"k")
     Path("divergent.op").write_bytes(SEGMENT_HEAD + encode(Epoch(1, 2), 0, [entry]))
     Path("dbs").mkdir()
 

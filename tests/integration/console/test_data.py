@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.features.backups.import_sources import read_lines
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
@@ -395,7 +394,7 @@ def test_an_export_has_only_the_keys_of_the_filter(stored: Stored) -> None:
     with page.expect_download() as download:
         press(page, "Export")
     entries = read_lines(Path(download.value.path()).read_bytes().splitlines(keepends=True))
-    assert [op[KEY] for op in entries] == [b"e/2"]
+    assert [op.key for op in entries] == [b"e/2"]
 
 
 def test_an_export_of_many_keys_can_be_imported(stored: Stored) -> None:
@@ -407,7 +406,7 @@ def test_an_export_of_many_keys_can_be_imported(stored: Stored) -> None:
     with page.expect_download() as download:
         press(page, "Export")
     entries = read_lines(Path(download.value.path()).read_bytes().splitlines(keepends=True))
-    assert [(op[KEY].decode(), op[VALUE].decode()) for op in entries] == list(texts.items())
+    assert [(op.key.decode(), op.value.decode()) for op in entries] == list(texts.items())
 
 
 # -- Live ------------------------------------------------------------------------------------------

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.base.log_entry import STAMP
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.inspect import read_entries
 from tests.support.processes.deadlines import (
@@ -75,7 +74,7 @@ def elections(nodes: Nodes) -> list[tuple[int, list[bytes]]]:
 def stamps(nodes: Nodes, place: int) -> list[int]:
     """Return the timestamps of all entries in a node's log."""
     files = DiskFiles(str(nodes.processes[place].data))
-    return [logged.entry[STAMP] for logged in read_entries(files)]
+    return [logged.entry.stamp for logged in read_entries(files)]
 
 
 @steadily(afresh)

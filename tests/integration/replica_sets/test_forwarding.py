@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from nuntwist.base.log_entry import KEY
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.inspect import Logged, read_entries
 from tests.support.processes.harness import LIMIT, Lines, no_trace_of_trouble, wait_until
@@ -92,7 +91,7 @@ def cut_off(nodes: Nodes, key: str) -> int:
     """Count the writes of a key in the divergent files, which hold what a failover discarded."""
     disks = [DiskFiles(str(process.data), create=False) for process in nodes.processes]
     return sum(
-        isinstance(found, Logged) and found.entry[KEY] == key.encode()
+        isinstance(found, Logged) and found.entry.key == key.encode()
         for files in disks
         for name in files.names()
         if name.startswith("divergent-")

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import ClassVar
 
 import pytest
+from msgspec import structs
 
 from nuntwist.storage.data_directory import DiskFiles
 from nuntwist.storage.oplog.log import FileOplog
@@ -331,9 +332,9 @@ def test_the_start_reports_and_applies_a_write_that_had_waited_for_a_flush(start
     node.kill()
     log = FileOplog(DiskFiles(str(node.data)), 1)
     log.open()
-    value, version, index, stamp, kind, database, _ = list(log.read(0))[-1][-1]
-    entry = value, version, index + 1, stamp + 1, kind, database, b"b"
-    log.append(log.last.epoch, [entry], committed=index)
+    last = list(log.read(0))[-1][-1]
+    entry = structs.replace(last, index=last.index + 1, stamp=last.stamp + 1, key=b"b")
+    log.append(log.last.epoch, [entry], committed=last.index)
     log.close()
     node.start()
     assert "with 1 key " in node.log

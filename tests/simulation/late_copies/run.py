@@ -12,7 +12,6 @@ from typing import Any, Final
 import pytest
 
 from nuntwist.app import App, Context, Refused
-from nuntwist.base.log_entry import KEY
 from nuntwist.client.requests import PendingRequest, RequestKind
 from nuntwist.client.settings import ConnectionSettings
 from nuntwist.core.pipeline import idempotency, response_eviction, response_expiry
@@ -323,7 +322,7 @@ class Run:
 
     def _check(self) -> None:
         entries = self.cluster.invariants.operations_of(self._primary())
-        keys = [entry[KEY].decode() for entry in entries if entry[KEY].startswith(b"runs/")]
+        keys = [entry.key.decode() for entry in entries if entry.key.startswith(b"runs/")]
         self.runs.update(keys)
         for write in self.writes:
             runs = self.runs[write.key]

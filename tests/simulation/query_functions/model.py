@@ -5,6 +5,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from msgspec import structs
+
 from nuntwist.app import App, Id, QueryContext, Refused
 from nuntwist.base.log_entry import CREATE_DATABASE, NAME_DATABASE, REMOVE, SET, LogEntry
 from nuntwist.model.database import RULES_KEY
@@ -102,7 +104,8 @@ class History:
 
     def record(self, parent: Position, epoch: int, entries: Sequence[LogEntry]) -> None:
         """Add the log entries that follow the position ``parent``."""
-        for text, _, index, _, kind, database, key in entries:
+        for entry in entries:
+            text, _, index, _, kind, database, key = structs.astuple(entry)
             before = self.states[parent] if index > 1 else _State(parent, {}, 0)
             data = dict(before.databases.get(database, {}))
             if kind == REMOVE:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from nuntwist.base.log_entry import INDEX, KEY, SET, VALUE, LogEntry
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.features.links import counts, crdt
 from nuntwist.features.links.crdt import CrdtEntry, CrdtKind, Entries
 from nuntwist.features.links.exchange import Exchange
@@ -161,7 +161,7 @@ def count_bookkeeping(patch: Patch) -> None:
     def store(self: Site, key: bytes, value: bytes | None) -> LogEntry:
         op = original(self, key, value)
         if key.startswith(VECTOR_PREFIX) and self._last_write:
-            self._last_write = op[INDEX]
+            self._last_write = op.index
         return op
 
     original = Site.store
@@ -210,10 +210,10 @@ def link_a_backup(patch: Patch) -> None:
 
     def drop_ids(site: Site) -> None:
         for op in [op for shard in site.database.shards for op in shard.values()]:
-            if op[VALUE] is not None and op[KEY].startswith(
+            if op.value is not None and op.key.startswith(
                 (RECORD_PREFIX, VECTOR_PREFIX, OWN_PREFIX)
             ):
-                site.store(op[KEY], None)
+                site.store(op.key, None)
         site.claim(0)
 
     after_each_start(patch, drop_ids)

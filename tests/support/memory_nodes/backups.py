@@ -60,8 +60,6 @@ def archive_of(name: str, entries: Sequence[tuple[str, str, int]], strategy: str
     To include bytes that are invalid UTF-8, pass them as surrogate escapes.
     """
     member, writer = DatabaseHead(name.encode(), strategy.encode()), ArchiveWriter()
-    ops: list[LogEntry] = [
-        (raw(value), version, 0, 0, SET, 0, raw(key)) for key, value, version in entries
-    ]
+    ops = [LogEntry(raw(value), version, 0, 0, SET, 0, raw(key)) for key, value, version in entries]
     head = ArchiveHead("2026-01-01T00:00:00+00:00", 0, "test", (member,))
     return writer.begin(head) + writer.database(member) + writer.entries(ops) + writer.end()

@@ -6,7 +6,6 @@ from twisted.internet.defer import maybeDeferred
 from twisted.python.failure import Failure
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import VALUE, VERSION
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.core.core import Core
 from nuntwist.model.access.tokens.secrets import ScryptSecrets
@@ -69,10 +68,10 @@ def state(node: MemoryNode) -> State:
     """Return the value and version of every key in every database, except ``$connections``."""
     return {
         database.name: {
-            op[6]: (op[VALUE], op[VERSION])
+            op[6]: (op.value, op.version)
             for shard in database.shards
             for op in shard.values()
-            if op[VALUE] is not None and op[6] != b"$connections"
+            if op.value is not None and op[6] != b"$connections"
         }
         for database in node.core.catalogue.by_id.values()
     }

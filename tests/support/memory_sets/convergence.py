@@ -1,6 +1,5 @@
 """Checks that the nodes of an in-memory replica set have the same log and state."""
 
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION
 from tests.support.memory_sets.memory_set import MemorySet
 
 SETUP = ("create-db d t", "use-db d t", "set a 1", "set b 1", "set gone 1")
@@ -9,11 +8,11 @@ SETUP = ("create-db d t", "use-db d t", "set a 1", "set b 1", "set gone 1")
 def entries(nodes: MemorySet, me: int) -> dict[tuple[int, bytes], tuple[object, ...]]:
     """Return the value, version and log index of each replicated key on a node."""
     return {
-        (number, op[KEY]): (op[VALUE], op[VERSION], op[INDEX])
+        (number, op.key): (op.value, op.version, op.index)
         for number, database in nodes.nodes[me].node.core.catalogue.by_id.items()
         for shard in database.shards
         for op in shard.values()
-        if op[KEY] not in (b"$connections", b"$$token")
+        if op.key not in (b"$connections", b"$$token")
     }
 
 

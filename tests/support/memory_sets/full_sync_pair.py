@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 from twisted.internet.defer import maybeDeferred
 
-from nuntwist.base.log_entry import INDEX, VALUE, Epoch, LogEntry
+from nuntwist.base.log_entry import Epoch, LogEntry
 from nuntwist.cluster.bully.replication.messages import (
     Append,
     AppendReply,
@@ -53,7 +53,7 @@ def whole(node: MemoryNode) -> Whole:
                 key: op
                 for shard in database.shards
                 for key, op in shard.items()
-                if op[INDEX] > 0 and op[VALUE] is not None
+                if op.index > 0 and op.value is not None
             },
         )
         for number, database in node.core.catalogue.by_id.items()

@@ -6,7 +6,6 @@ from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
 
-from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.model.database import LIFETIME_PREFIX
 from nuntwist.storage.archive_format import ArchiveReader, DatabaseHead
 from nuntwist.testing import PASSWORD, USER, MemoryNode
@@ -31,7 +30,7 @@ def entries_of(archive: bytes) -> dict[str, dict[bytes, Any]]:
         if isinstance(piece, DatabaseHead):
             entries = found.setdefault(piece.name.decode(), {})
         elif isinstance(piece, list):
-            entries.update((entry[KEY], entry) for entry in piece)
+            entries.update((entry.key, entry) for entry in piece)
     reader.finish()
     return found
 
@@ -44,11 +43,11 @@ def model_of(archive: bytes) -> Model:
         for key, entry in entries.items():
             if not key.startswith(b"$"):
                 lifetime = entries.get(LIFETIME_PREFIX + key)
-                fields = lifetime[VALUE].split() if lifetime else None
+                fields = lifetime.value.split() if lifetime else None
                 # A stored expiry time applies to only one version of its key. A restore in merge
                 # mode can leave one behind for another version, which must be ignored.
-                expires = int(fields[1]) if fields and int(fields[0]) == entry[VERSION] else 0
-                model[name][key.decode()] = json.loads(entry[VALUE]), expires
+                expires = int(fields[1]) if fields and int(fields[0]) == entry.version else 0
+                model[name][key.decode()] = json.loads(entry.value), expires
     model.pop("$admin", None)
     return model
 

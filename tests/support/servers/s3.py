@@ -10,7 +10,7 @@ from typing import Any, Self
 
 from twisted.internet.defer import execute
 
-from nuntwist.base.log_entry import INDEX, KEY, SET, VALUE, Epoch, LogEntry
+from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.model.access.tokens.secrets import hash_secret
 from nuntwist.storage.archive_format import ArchiveReader
@@ -185,10 +185,10 @@ def entries_of(found: dict[str, bytes], snapshot: Snapshot) -> set[tuple[str, st
         reader = ArchiveReader(part.name)
         for ops in reader.feed(found[part.name]):
             if isinstance(ops, list):
-                held |= {op[KEY]: op for op in ops}
+                held |= {op.key: op for op in ops}
         reader.finish()
         assert reader.checksum == part.checksum
-    return {(key.decode(), (op[VALUE] or b"").decode()) for key, op in held.items() if op[INDEX]}
+    return {(key.decode(), (op.value or b"").decode()) for key, op in held.items() if op.index}
 
 
 def put_many(client: Any, prefix: str, many: int) -> None:
@@ -205,8 +205,8 @@ def put_many(client: Any, prefix: str, many: int) -> None:
         writer.write(
             0,
             [
-                (token, 0, number, 1, SET, number, b"$$token"),
-                (b"of %d" % number, 0, number, 1, SET, number, b"k"),
+                LogEntry(token, 0, number, 1, SET, number, b"$$token"),
+                LogEntry(b"of %d" % number, 0, number, 1, SET, number, b"k"),
             ],
         )
         writer.commit()

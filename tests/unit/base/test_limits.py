@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 from twisted.internet.defer import execute
 
 from nuntwist.base.limits import UNLIMITED, DatabaseUsage, Limits, Quota
-from nuntwist.base.log_entry import INDEX, KEY, VALUE
 from nuntwist.base.log_throttle import LOG_SECONDS
 from nuntwist.model.database import StoredDatabase
 from nuntwist.storage.oplog.log import FileOplog
@@ -47,8 +46,8 @@ def usage(node: MemoryNode) -> DatabaseUsage:
 
 def counted(held: StoredDatabase) -> tuple[int, int]:
     entries = [op for shard in held.shards for op in shard.values()]
-    remaining = [op for op in entries if op[VALUE] is not None and op[INDEX]]
-    return len(remaining), sum(len(op[KEY]) + len(op[VALUE] or b"") for op in remaining)
+    remaining = [op for op in entries if op.value is not None and op.index]
+    return len(remaining), sum(len(op.key) + len(op.value or b"") for op in remaining)
 
 
 def used_by(node: MemoryNode) -> tuple[int, int]:

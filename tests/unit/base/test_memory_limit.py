@@ -8,7 +8,6 @@ from twisted.internet.defer import execute
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY, KEY_MEMORY, Limits
-from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.config import NodeConfig
 from nuntwist.model.database import SERVER_PREFIXES, SHARDS
 from nuntwist.server.memory_budget import memory_budget
@@ -33,9 +32,9 @@ def estimate(node: MemoryNode) -> int:
     """Return the node's estimate, after comparing it with a count of all entries."""
     catalogue = node.core.catalogue
     assert catalogue.memory.used == sum(
-        len(entry[KEY])
-        + len(entry[VALUE] or b"")
-        + (INTERNAL_KEY_MEMORY if entry[KEY].startswith(SERVER_PREFIXES) else KEY_MEMORY)
+        len(entry.key)
+        + len(entry.value or b"")
+        + (INTERNAL_KEY_MEMORY if entry.key.startswith(SERVER_PREFIXES) else KEY_MEMORY)
         for database in catalogue.by_id.values()
         for shard in range(SHARDS)
         for entry in database.entries(shard)

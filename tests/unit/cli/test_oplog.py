@@ -38,7 +38,7 @@ HASH = b"scrypt$16384$8$1$c2FsdA$aGFzaA"
 
 
 def op(index: int, kind: int, key: bytes, value: bytes | None = None, version: int = 0) -> LogEntry:
-    return (value, version, index, STAMP + index, kind, 1, key)
+    return LogEntry(value, version, index, STAMP + index, kind, 1, key)
 
 
 OPS = [
@@ -273,7 +273,7 @@ def test_the_token_hash_of_a_new_database_is_hidden(value: bytes, shown: str) ->
 
 
 def test_entries_with_extreme_values_are_still_printed() -> None:
-    logged = Logged(EPOCH, 9, (b"5", -2, 1, 2**64 - 1, NAME_DATABASE, 2**64 - 1, b"\xff"))
+    logged = Logged(EPOCH, 9, LogEntry(b"5", -2, 1, 2**64 - 1, NAME_DATABASE, 2**64 - 1, b"\xff"))
     fields = text_line(logged).split("\t")
     assert fields[:6] == ["1", "-", "name-database", str(2**64 - 1), r"\xff", "5"]
     data = json.loads(json_line(logged))
@@ -376,7 +376,7 @@ def test_repair_is_refused_while_a_node_holds_the_lock(run: Run, directory: Path
 
 
 def test_repair_leaves_entries_of_a_newer_release_untouched(run: Run, directory: Path) -> None:
-    newer: LogEntry = (b"", 0, 8, STAMP + 8, 99, 1, b"k")
+    newer = LogEntry(b"", 0, 8, STAMP + 8, 99, 1, b"k")
     with (directory / THREE).open("ab") as file:
         file.write(encode(EPOCH, 9, [newer]))
     before = contents(directory)

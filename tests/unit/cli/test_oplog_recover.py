@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from twisted.internet.defer import execute
 
-from nuntwist.base.log_entry import SET, Epoch
+from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.storage.archive_format import ArchiveReader, archive_of
 from nuntwist.storage.data_directory import DiskFiles
@@ -211,7 +211,7 @@ def test_databases_that_the_backup_lacks_are_left_out_whole(run: Run, node: Memo
 def test_entries_that_may_be_uncommitted_are_named(run: Run, node: MemoryNode) -> None:
     last = write(node, "set k 1")
     for index in (last + 1, last + 2):
-        entry = b"1", 0, index, node.oplog.last_stamp + 1, SET, 0, b"k"
+        entry = LogEntry(b"1", 0, index, node.oplog.last_stamp + 1, SET, 0, b"k")
         node.oplog.append(Epoch(9, 9), [entry], committed=index - 1)
     assert recover(run, last + 1).err == ""
     assert f"entries {last + 2} to {last + 2} were committed" in recover(run, last + 2).err

@@ -16,13 +16,13 @@ def test_replay_writes_the_entries_that_a_failover_discarded(run: Run, node: Mem
     number = node.core.catalogue.by_name[b"e"].number
     late = node.core.stamps.next()
     node.clock.advance(1.0)
-    ops: list[LogEntry] = [
-        (b"first", 0, 101, late, SET, number, b"a;b"),
-        (b"x; remove a;b", 1, 102, late + 1, SET, number, b"a;b"),
-        (b"gone", 0, 103, late + 2, SET, number, b"gone"),
-        (None, -1, 104, late + 3, REMOVE, number, b"gone"),
-        (b"lost", 0, 105, late + 4, SET, 99, b"k"),
-        (b"hidden", 0, 106, late + 5, SET, number, b"$$token"),
+    ops = [
+        LogEntry(b"first", 0, 101, late, SET, number, b"a;b"),
+        LogEntry(b"x; remove a;b", 1, 102, late + 1, SET, number, b"a;b"),
+        LogEntry(b"gone", 0, 103, late + 2, SET, number, b"gone"),
+        LogEntry(None, -1, 104, late + 3, REMOVE, number, b"gone"),
+        LogEntry(b"lost", 0, 105, late + 4, SET, 99, b"k"),
+        LogEntry(b"hidden", 0, 106, late + 5, SET, number, b"$$token"),
     ]
     Path("divergent-1-101.op").write_bytes(SEGMENT_HEAD + encode(Epoch(1, 2), 0, ops))
     outcome = run("-h", "http://a", "oplog", "replay", "divergent-1-101.op")

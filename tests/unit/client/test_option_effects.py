@@ -7,7 +7,7 @@ import inspect
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 
@@ -16,7 +16,6 @@ from nuntwist.client import NuntwistError, Timeout, WriteTimeout
 from nuntwist.client.calls import options as options_module
 from nuntwist.client.database import Database
 from nuntwist.core.operations.writes.write_kinds import KINDS
-from nuntwist.features.plugins.context import context as context_module
 from nuntwist.model.database import JOB_PREFIX
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.memory_client import MemoryDatabase, memory_admin
@@ -95,8 +94,8 @@ SAMPLES: dict[str, tuple[object, object]] = {
 def options_of(function: Callable[..., object]) -> Iterator[str]:
     for name, parameter in inspect.signature(function).parameters.items():
         if parameter.kind is parameter.VAR_KEYWORD:
-            declared = parameter.annotation.removeprefix("Unpack[").removesuffix("]")
-            yield from (vars(options_module) | vars(context_module))[declared].__annotations__
+            (declared,) = get_args(parameter.annotation)
+            yield from declared.__annotations__
         elif parameter.default is not parameter.empty:
             yield name
 

@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.base.log_entry import VALUE
 from nuntwist.errors import StorageUnavailable
 from nuntwist.model.database import SHARDS
 from nuntwist.model.view import View
@@ -79,7 +78,7 @@ def test_a_batch_notifies_pattern_watchers_and_does_not_change_open_views(pair: 
     node = pair.secondary.node
     view = View(node.core.catalogue.by_name[b"d"], node.core.pipeline.journal.index)
     pair.admin.send("set b 1\nset a1 new")
-    assert b"old" in [op[VALUE] for shard in range(SHARDS) for op in view.read(shard)]
+    assert b"old" in [op.value for shard in range(SHARDS) for op in view.read(shard)]
     view.close()
     watcher = pair.on_the_secondary()
     watcher.ask("watch a*")

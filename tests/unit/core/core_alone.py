@@ -17,7 +17,7 @@ from twisted.internet.defer import execute
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
-from nuntwist.base.log_entry import INDEX, Epoch
+from nuntwist.base.log_entry import Epoch
 from nuntwist.base.metrics import NodeInfo
 from nuntwist.core.commit.node_state import NodeRole
 from nuntwist.core.core import Core
@@ -47,8 +47,8 @@ def start_core(clock: Clock) -> Core:
     )
 
     def append(epoch, entries, committed):
-        oplog.append(epoch, entries, entries[-1][INDEX])
-        return entries[-1][INDEX]
+        oplog.append(epoch, entries, entries[-1].index)
+        return entries[-1].index
 
     # This stands in for a replica set of one member.
     forwarder = SimpleNamespace(takes=lambda *_: False, pending=False, on_visible=tuple)

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.base.log_entry import KEY, SET, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.core.operations.writes.foreign_entries import HIGHEST_VERSION, WrongEntry
 from nuntwist.errors import CorruptData
 from nuntwist.features.backups.import_sources import (
@@ -44,11 +44,11 @@ MEMBERS = (
 )
 ENTRIES: dict[bytes, list[LogEntry]] = {
     b"shop": [
-        (b"hash", 0, 1, 2, SET, 0, TOKEN_KEY),
-        (b"", 3, 1 << 60, 1 << 63, SET, 0, b"k"),
-        ("ü; ".encode(), -2, 7, 8, SET, 0, "é".encode()),
+        LogEntry(b"hash", 0, 1, 2, SET, 0, TOKEN_KEY),
+        LogEntry(b"", 3, 1 << 60, 1 << 63, SET, 0, b"k"),
+        LogEntry("ü; ".encode(), -2, 7, 8, SET, 0, "é".encode()),
     ],
-    "clé".encode(): [(b"x" * 300, 0, 9, 9, SET, 0, b"%d" % number) for number in range(5)],
+    "clé".encode(): [LogEntry(b"x" * 300, 0, 9, 9, SET, 0, b"%d" % number) for number in range(5)],
     b"e": [],
 }
 
@@ -139,7 +139,7 @@ COLUMNS = struct.pack("<I2I2I2q2Q2Q", 2, 1, 2, 3, 0, -2, 7, 10, 11, 20, 21) + b"
 
 
 def test_entries_are_encoded_in_the_documented_columns() -> None:
-    ops: list[LogEntry] = [(b"one", -2, 10, 20, 1, 0, b"a"), (b"", 7, 11, 21, 1, 0, b"bc")]
+    ops = [LogEntry(b"one", -2, 10, 20, 1, 0, b"a"), LogEntry(b"", 7, 11, 21, 1, 0, b"bc")]
     assert ArchiveWriter().entries(ops) == block_of(3, COLUMNS)
     assert (
         list(ArchiveReader("x").feed(b"".join([MAGIC, *blocks()[:2], block_of(3, COLUMNS)])))[2]
@@ -256,7 +256,7 @@ STORED = b"$scrypt$ln=14,r=8,p=1$c2FsdA$aGFzaA"
 def saved(entries: list[tuple[bytes, bytes]], token: bytes | None) -> Iterator[tuple[bytes, bytes]]:
     ops = [entry(key, value, 4) for key, value in entries]
     for op in secured(ops, token, hashed):
-        yield op[KEY], op[VALUE] or b""
+        yield op.key, op.value or b""
 
 
 def test_plain_tokens_are_hashed_and_existing_hashes_are_kept() -> None:
@@ -294,7 +294,7 @@ def test_hand_written_lines_may_have_a_bom_blank_lines_and_no_version() -> None:
         b"\n",
         b'  {"version": 7, "value": "", "key": "a"}',
     ]
-    found = [(op[KEY], op[VALUE], op[VERSION]) for op in read_lines(lines)]
+    found = [(op.key, op.value, op.version) for op in read_lines(lines)]
     assert found == [(b"a", "é".encode(), 0), (b"a", b"", 7)]
 
 

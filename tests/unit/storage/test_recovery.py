@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-from nuntwist.base.log_entry import SET
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.errors import StartError, StorageUnavailable
 from nuntwist.storage.oplog.log import FileOplog
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
@@ -232,8 +232,8 @@ def test_a_log_that_begins_too_late_stops_the_start() -> None:
     log.open()
     # The next segment starts only after the full one has been flushed.
     log.sync()
-    log.append(log.last.epoch, [(b"v", 0, 22, log.last_stamp + 1, SET, 1, b"late")], 22)
-    log.append(log.last.epoch, [(b"v", 0, 23, log.last_stamp + 1, SET, 1, b"later")], 23)
+    log.append(log.last.epoch, [LogEntry(b"v", 0, 22, log.last_stamp + 1, SET, 1, b"late")], 22)
+    log.append(log.last.epoch, [LogEntry(b"v", 0, 23, log.last_stamp + 1, SET, 1, b"later")], 23)
     log.forget(21, keep=0)
     log.close()
     assert recover(killed(left)) == [2]

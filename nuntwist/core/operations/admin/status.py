@@ -7,7 +7,7 @@ from typing import Any, Final
 from twisted.internet.defer import Deferred
 
 from nuntwist.base.lifecycle import FeaturePart
-from nuntwist.base.log_entry import INDEX, KEY, STAMP, VALUE, VERSION, stamp_milliseconds
+from nuntwist.base.log_entry import stamp_milliseconds
 from nuntwist.base.metrics import EVENTS, Counters, NodeInfo
 from nuntwist.core.commit.journal import Journal
 from nuntwist.core.commit.node_state import NodeState
@@ -122,7 +122,7 @@ class StatusOperations:
         if members is None:
             return count
         epochs = sum(first >= oplog.first for _, first in oplog.latest_epochs(count))
-        changes = members[VERSION] + 1 if oplog.first == 1 else members[INDEX] >= oplog.first
+        changes = members.version + 1 if oplog.first == 1 else members.index >= oplog.first
         own: int = epochs + changes
         return max(0, count - own)
 
@@ -198,10 +198,10 @@ def _measure(database: StoredDatabase, state: DatabaseState) -> Iterator[None]:
     counted = 0
     last = database.removed_stamp
     for shard in database.shards:
-        held = [entry for entry in shard.values() if entry[VALUE] is not None and entry[INDEX] > 0]
+        held = [entry for entry in shard.values() if entry.value is not None and entry.index > 0]
         state.keys += len(held)
-        state.bytes += sum(len(entry[KEY]) + len(entry[VALUE] or b"") for entry in held)
-        last = max([last, *(entry[STAMP] for entry in held)])
+        state.bytes += sum(len(entry.key) + len(entry.value or b"") for entry in held)
+        last = max([last, *(entry.stamp for entry in held)])
         counted += len(shard)
         if counted >= SLICE:
             counted = 0

@@ -19,7 +19,7 @@ from typing import Final
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import Timer
 from nuntwist.base.limits import RESOLVED_SECONDS, Limits
-from nuntwist.base.log_entry import IN_RESOLUTION, STAMP, LogEntry, stamp_milliseconds
+from nuntwist.base.log_entry import IN_RESOLUTION, LogEntry, stamp_milliseconds
 from nuntwist.core.commit.node_state import NodeState
 from nuntwist.core.operations.common import depends_on_all, named, selected
 from nuntwist.core.operations.writes.plan import Author
@@ -121,4 +121,4 @@ class DecidedConflicts(Timer):
 def _milliseconds(database: StoredDatabase, key: bytes) -> int:
     """When a key was set, in milliseconds since 1970."""
     entry = database.find(key)
-    return 0 if entry is None else stamp_milliseconds(entry[STAMP])
+    return 0 if entry is None else stamp_milliseconds(entry.stamp)

@@ -16,7 +16,6 @@ from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
 from nuntwist.base.limits import INTERNAL_KEY_MEMORY, KEY_MEMORY
-from nuntwist.base.log_entry import VALUE
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.base.recent import Recent
@@ -45,7 +44,7 @@ def memory_before(database: StoredDatabase, change: PlannedChange) -> int:
     if change.old is None:
         return 0
     key = change.key
-    size = KEY_MEMORY + len(key) + len(change.old[VALUE] or b"")
+    size = KEY_MEMORY + len(key) + len(change.old.value or b"")
     return size + LIFETIME_MEMORY + len(key) if key in database.lifetimes.by_key else size
 
 

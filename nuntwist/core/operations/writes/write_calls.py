@@ -8,7 +8,6 @@ from typing import Final
 from msgspec import Raw, json, structs
 from twisted.internet.defer import Deferred
 
-from nuntwist.base.log_entry import INDEX, STAMP
 from nuntwist.client import mistakes
 from nuntwist.core.commit.journal import Journal
 from nuntwist.core.operations import prefix_mistakes
@@ -246,7 +245,7 @@ class Writes:
     def _last_change(self, database: StoredDatabase, wanted: bytes) -> int:
         """Return the log index of the entry on which a lookup of a key or a pattern rests."""
         if (entry := first_entry(database, wanted)) is not None:
-            return entry[INDEX]
+            return entry.index
         is_pattern = wanted.endswith(b"*")
         return self.journal.last_removal(database, wanted[:-1]) if is_pattern else 0
 
@@ -313,7 +312,7 @@ class Writes:
             # that would be -1, which means "any version", so force a conflict if the key exists
             # now.
             write.version = version - 1 if version > 0 or entry is None else CONFLICTING
-        elif stamp <= (database.removed_stamp if entry is None else entry[STAMP]):
+        elif stamp <= (database.removed_stamp if entry is None else entry.stamp):
             # The node does not record when each key was removed, so a missing key is compared with
             # the time of the latest removal in the whole database.
             raise CommandError(b"a later change is there", ErrorKind.CONFLICT)

@@ -35,7 +35,7 @@ from nuntwist.base.limits import (
     VISITOR_PERCENT,
     Limits,
 )
-from nuntwist.base.log_entry import IN_RESOLUTION, INDEX, REMOVE, SET, VALUE, LogEntry, StampClock
+from nuntwist.base.log_entry import IN_RESOLUTION, REMOVE, SET, LogEntry, StampClock
 from nuntwist.base.log_throttle import LogThrottle
 from nuntwist.base.metrics import Counters
 from nuntwist.core.commit.journal import Journal
@@ -270,7 +270,7 @@ class Writer:
         key = write.key
         kind = KINDS[write.kind]
         old = database.find(write.key)
-        if old is not None and old[VALUE] is None:
+        if old is not None and old.value is None:
             old = None
         try:
             version = check_condition(author, database, write, old)
@@ -286,7 +286,7 @@ class Writer:
         if write.renew and old is not None and (renewed := database.lifetimes.of(old)):
             plan.renewals[key] = old, renewed.expires, author.owner
             return None
-        held = None if old is None else old[VALUE]
+        held = None if old is None else old.value
         if kind.compute is None and (old is None or not kind.replaces):
             return None
         if held and not kind.replaces:
@@ -432,7 +432,7 @@ class Writer:
         current = version_of(old)
         if current != IN_RESOLUTION and not self.arbitration.has_arbiter(database):
             return Error(ErrorKind.CONFLICT, _NO_ARBITER)
-        before = b"" if old is None else old[VALUE] or b""
+        before = b"" if old is None else old.value or b""
         shown = current
         above = max(0, current + 1)
         # `conflicts` also lists concurrent values from linked sites, which do not lock the key.
@@ -611,18 +611,18 @@ def _result(
     values = []
     for write in writes:
         entry = database.find(write.key)
-        if entry is None or (entry[VALUE] is None and write.key not in changes):
+        if entry is None or (entry.value is None and write.key not in changes):
             continue
         is_visitor = isinstance(policy, VisitorPolicy)
-        if is_visitor and entry[VALUE] is None and not policy.allows(_READ, write.key):
+        if is_visitor and entry.value is None and not policy.allows(_READ, write.key):
             # The user may not read this key, and returning the version of its removal would reveal
             # that it existed.
             continue
-        if last is None or entry[INDEX] > last[INDEX]:
+        if last is None or entry.index > last.index:
             last = entry
         if KINDS[write.kind].shows_value:
             # A visitor may always see the result, because the rules allow an increment only
             # together with the right to read the key.
-            shown = entry[VALUE] if is_visitor or policy.allows(_READ, write.key) else None
+            shown = entry.value if is_visitor or policy.allows(_READ, write.key) else None
             values.append("null" if shown is None else json_values.to_json(shown).decode())
     return Written(None if last is None else json_values.version_of(last).decode(), tuple(values))

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from nuntwist.base.log_entry import VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.core.protocol.calls.requests import Concern
 from nuntwist.core.protocol.calls.results import (
     Authenticated,
@@ -55,12 +55,12 @@ def _lines(title: bytes, lines: Iterable[str]) -> Messages:
 
 
 def value(entry: LogEntry | None, *_: object) -> Messages:
-    return (b"value %b\n" % (EMPTY if entry is None else entry[VALUE] or b""),)
+    return (b"value %b\n" % (EMPTY if entry is None else entry.value or b""),)
 
 
 def value_and_version(entry: LogEntry | None, *_: object) -> Messages:
     # NunDB reports version 1 for a missing key.
-    shown = (1, EMPTY) if entry is None else (entry[VERSION], entry[VALUE] or b"")
+    shown = (1, EMPTY) if entry is None else (entry.version, entry.value or b"")
     return (b"value-version %d %b\n" % shown,)
 
 
@@ -69,7 +69,7 @@ def plugin_value(result: Written, *_: object) -> Messages:
 
 
 def conflicts(entries: Iterable[LogEntry], *_: object) -> Messages:
-    return [entry[VALUE] or b"" for entry in entries]
+    return [entry.value or b"" for entry in entries]
 
 
 # -- sessions and users ----------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Unpack, overload
 from msgspec import Raw
 lazy from twisted.internet.defer import Deferred
 
-from nuntwist.base.log_entry import VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.client import mistakes
 from nuntwist.client.calls.arguments import check_fields
 from nuntwist.client.calls.options import Query, Range, comparable_options
@@ -133,7 +133,7 @@ class ReadContext:
             if selection.is_level(name):
                 entries.prefixes[key] = selection.count(name)
             elif (entry := self._find(stored_key)) is not None:
-                text = entry[VALUE] or b""
+                text = entry.value or b""
                 self._charge_read(size=len(text))
                 entries[key] = (
                     parsed(text)

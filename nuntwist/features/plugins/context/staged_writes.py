@@ -5,7 +5,7 @@ from typing import Final, Literal, NoReturn
 
 from msgspec import structs
 
-from nuntwist.base.log_entry import SET, VALUE, LogEntry
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.client.values.dropped_fields import TypedReads
 from nuntwist.core.operations.common import selected
 from nuntwist.core.operations.reads import Reads
@@ -76,7 +76,7 @@ class StagedWrites:
         if key not in self.writes and self._reads.get(self._session, key) is None:
             return None
         value = self.own_writes.value_of(key)
-        return None if value is None else (value, 0, 0, 0, SET, self.database.number, key)
+        return None if value is None else LogEntry(value, 0, 0, 0, SET, self.database.number, key)
 
     def index_for(self, selection: Selection, validators: Validators) -> SortedIndex:
         """Return the index of a query as it would be after the writes so far. Abort the call if the
@@ -95,7 +95,7 @@ class StagedWrites:
         if key not in self.writes:
             self.author.policy.check(Action.READ, key)
         entry = self.find(key)
-        return None if entry is None else to_json(entry[VALUE] or b"")
+        return None if entry is None else to_json(entry.value or b"")
 
     def expiry_of(self, key: bytes) -> int | None:
         """Return when an existing key would expire after the writes so far, in milliseconds since

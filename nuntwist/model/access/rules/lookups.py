@@ -7,7 +7,7 @@ affected by a change of a key are found without scanning all watches.
 
 from typing import Final, NamedTuple
 
-from nuntwist.base.log_entry import INDEX, STAMP, VALUE, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.errors import SORTING, CommandError
 from nuntwist.model.access.rules.templates import KeyForm
 from nuntwist.model.database import StoredDatabase
@@ -72,7 +72,7 @@ def state_of(database: StoredDatabase, wanted: bytes, path: Path) -> State:
             raise CommandError(SORTING)
         return EXISTS if database.key_index.scan(matched_by(wanted), 1) else None
     entry = database.find(wanted)
-    if entry is None or (text := entry[VALUE]) is None:
+    if entry is None or (text := entry.value) is None:
         return None
     if not path:
         return EXISTS
@@ -80,7 +80,7 @@ def state_of(database: StoredDatabase, wanted: bytes, path: Path) -> State:
         return _field(text, path)
     # One request can look up a field thousands of times, so a long value is decoded once for each
     # version. The cache key identifies the version without keeping its text in memory.
-    name = (wanted, entry[INDEX], entry[STAMP], hash(text), path)
+    name = (wanted, entry.index, entry.stamp, hash(text), path)
     if name not in _remembered:
         if len(_remembered) >= MAX_REMEMBERED:
             _remembered.clear()

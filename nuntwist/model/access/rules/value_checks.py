@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from msgspec import json
 
-from nuntwist.base.log_entry import STAMP, VALUE, LogEntry, stamp_milliseconds
+from nuntwist.base.log_entry import LogEntry, stamp_milliseconds
 from nuntwist.errors import CommandError, Error, ErrorKind, shorten
 from nuntwist.model.access.rules.definitions import DEFAULT_MAX_BYTES, KeyRule
 from nuntwist.model.access.rules.field_paths import (
@@ -216,7 +216,7 @@ def with_fields(
         preserve it in an existing key by sending ``KEEP_TIME``.
     """
     fields: dict[str, Any] = {}
-    before = b"" if old is None else old[VALUE] or b""
+    before = b"" if old is None else old.value or b""
     if rule.owner is not None:
         owner = plain_field(before, rule.owner) if old else user and user.decode()
         named = plain_field(text, rule.owner) if is_back_end else None
@@ -226,7 +226,7 @@ def with_fields(
     if rule.created is not None:
         # A value that was written before the rules were set has no creation time, so use the time
         # of its last write.
-        first = int(now * 1000) if old is None else stamp_milliseconds(old[STAMP])
+        first = int(now * 1000) if old is None else stamp_milliseconds(old.stamp)
         saved = plain_field(before, rule.created)
         given = plain_field(text, rule.created) if is_back_end else None
         fields[rule.created] = next(
@@ -252,8 +252,8 @@ def _update_time(path: str, given: object, old: LogEntry | None, now: float) -> 
     # because every read-modify-write of a whole value sends the old timestamp back.
     if given != KEEP_TIME:
         return int(now * 1000)
-    stored = plain_field(old[VALUE] or b"", path)
-    return stored if type(stored) is int else stamp_milliseconds(old[STAMP])
+    stored = plain_field(old.value or b"", path)
+    return stored if type(stored) is int else stamp_milliseconds(old.stamp)
 
 
 def recounted(rule: KeyRule, database: StoredDatabase, key: bytes) -> bytes | None:

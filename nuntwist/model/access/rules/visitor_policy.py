@@ -7,7 +7,6 @@ same keys, namely those that match a template, and delivering a change evaluates
 from collections.abc import Sequence
 from typing import Final, NamedTuple, override
 
-from nuntwist.base.log_entry import INDEX
 from nuntwist.errors import RULES_CHANGED, CommandError, Error, ErrorKind, shorten
 from nuntwist.model.access.policy import Action, Policy, Principal
 from nuntwist.model.access.rules.definitions import (
@@ -260,7 +259,7 @@ class VisitorPolicy(Policy):
     def _is_older(self, lookup: Lookup, since: int) -> bool:
         """Whether the looked-up key was last written at or before the log index ``since``."""
         entry = first_entry(self.database, lookup.wanted)
-        return entry is not None and entry[INDEX] <= since
+        return entry is not None and entry.index <= since
 
     def has_allowed(self, patterns: Sequence[bytes], since: int) -> bool:
         """Whether the visitor is known to have been allowed to watch all of ``patterns`` at all

@@ -8,7 +8,7 @@ from twisted.logger import capturedLogs
 from twisted.python.failure import Failure
 
 from nuntwist.app.jobs.outcomes import INTERRUPTED, PREDECESSOR_INTERRUPTED, Outcomes
-from nuntwist.base.log_entry import KEY, VALUE
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.base.metrics import Counters
 from nuntwist.model.jobs import Header, header_of
 
@@ -34,10 +34,10 @@ class Store:
         (self.entry,) = self.jobs.values()
 
     def write_unchecked(self, database: object, key: bytes, value: bytes | None) -> None:
-        self.jobs[key] = {KEY: key, VALUE: value}
+        self.jobs[key] = LogEntry(value, 0, 0, 0, SET, 1, key)
 
     def headers(self) -> list[Header]:
-        return [header_of(entry) for entry in self.jobs.values() if entry[VALUE]]
+        return [header_of(entry) for entry in self.jobs.values() if entry.value]
 
 
 @pytest.mark.parametrize(

@@ -75,8 +75,8 @@ def test_replayed_keys_keep_their_lifetimes(run: Run, target: MemoryNode) -> Non
         (b"once", b"2", 1),
         (b"plain", b"1", 0),
     ]
-    ops: list[LogEntry] = [
-        (value, version, 101 + at, stamp + at, SET, number, key)
+    ops = [
+        LogEntry(value, version, 101 + at, stamp + at, SET, number, key)
         for at, (key, value, version) in enumerate(entries)
     ]
     Path("cut.op").write_bytes(SEGMENT_HEAD + encode(Epoch(1, 2), 0, ops))

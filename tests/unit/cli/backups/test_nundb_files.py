@@ -7,7 +7,6 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.errors import CorruptData
 from nuntwist.features.backups.import_sources import (
     OLD,
@@ -20,7 +19,7 @@ from tests.support.inputs.nundb_files import files, key_record, value_record
 
 
 def found(keys: bytes, values: bytes) -> list[tuple[bytes, bytes | None, int]]:
-    return [(op[KEY], op[VALUE], op[VERSION]) for op in entries_in("shop", keys, values)]
+    return [(op.key, op.value, op.version) for op in entries_in("shop", keys, values)]
 
 
 def test_keys_values_and_versions_are_read() -> None:
@@ -122,4 +121,4 @@ def test_databases_are_found_by_the_names_of_their_files() -> None:
 def test_only_user_keys_are_imported_from_the_admin_database() -> None:
     entries = [(b"$admin", b"{}", 0), (b"shop", b"{}", 0), (b"own", b"v", 2), (b"$$token", b"t", 0)]
     ops = list(entries_in("$admin", *files(*entries, (b"$connections", b"1", 1))))
-    assert [op[KEY] for op in of_admin(ops)] == [b"own"]
+    assert [op.key for op in of_admin(ops)] == [b"own"]

@@ -7,7 +7,6 @@ import pytest
 from twisted.internet.protocol import Protocol
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 
-from nuntwist.base.log_entry import STAMP
 from nuntwist.testing.clock import Process
 from tests.simulation import node as simulated_node
 from tests.simulation.node import SimulatedNode, address_of
@@ -76,7 +75,7 @@ def test_slow_connections_cause_no_elections_with_the_recommended_timeout(
 
 def stamps(node: SimulatedNode) -> list[int]:
     """Return the timestamps of all entries in the log of a node, in order."""
-    return [op[STAMP] for ops in node.oplog.read(0) for op in ops]
+    return [op.stamp for ops in node.oplog.read(0) for op in ops]
 
 
 @pytest.mark.parametrize("step", [60.0, -60.0])

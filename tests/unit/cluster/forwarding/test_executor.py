@@ -9,7 +9,6 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from nuntwist.base.log_entry import KEY
 from nuntwist.cluster.forwarding.executor import NOT_KNOWN
 from nuntwist.cluster.forwarding.forwarder import NOT_SAVED
 from nuntwist.cluster.forwarding.requests import ClientIdentity, Forward, Outcome, RequestCipher
@@ -291,7 +290,7 @@ def test_a_backup_omits_forwarding_sessions_and_a_restore_keeps_the_current_ones
     while (piece := admin.ask(f"backup-read {number}")).startswith("backup-data"):
         data += binascii.a2b_base64(piece.split()[1])
     assert b"$$session" not in b"".join(
-        op[KEY]
+        op.key
         for block in ArchiveReader("backup").feed(data)
         if isinstance(block, list)
         for op in block

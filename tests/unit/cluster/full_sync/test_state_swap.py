@@ -14,7 +14,7 @@ from tests.support.memory_sets.full_sync_pair import swap_of
 
 
 def entry(value: bytes | None, version: int = 1) -> LogEntry:
-    return (value, version, 5, 70, SET if value is not None else REMOVE, 3, b"k")
+    return LogEntry(value, version, 5, 70, SET if value is not None else REMOVE, 3, b"k")
 
 
 @pytest.mark.parametrize(
@@ -42,7 +42,7 @@ def admin_with(name: bytes, stamp: int | None) -> StoredDatabase:
     """Return an ``$admin`` database with an entry for ``name``, or without if ``stamp`` is None."""
     admin = StoredDatabase(ADMIN_ID, b"$admin", b"newer")
     if stamp is not None:
-        admin.store((b"{}", 0, 3, stamp, SET, ADMIN_ID, name))
+        admin.store(LogEntry(b"{}", 0, 3, stamp, SET, ADMIN_ID, name))
     return admin
 
 

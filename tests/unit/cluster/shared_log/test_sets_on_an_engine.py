@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from nuntwist.base.log_entry import INDEX
 from nuntwist.cluster.shared_log.entries import PIECE, WRITE_SECONDS, EngineEntry, decode
 from nuntwist.errors import StartError
 from nuntwist.storage.oplog.record import split
@@ -155,7 +154,7 @@ def test_a_new_primary_does_not_append_again_what_waited_for_its_disk(
     nodes.run(1.0)
     entries = [decode(data, EngineEntry) for data in nodes.entries.entries.values()]
     records = split(b"".join(entry.data for entry in entries if entry), "the engine")
-    indexes = [op[INDEX] for record in records for op in record.entries]
+    indexes = [op.index for record in records for op in record.entries]
     assert indexes == list(range(1, node.oplog.last.index + 1))
 
 

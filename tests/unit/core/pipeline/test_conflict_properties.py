@@ -16,7 +16,7 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import IN_RESOLUTION, SET, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import IN_RESOLUTION, SET, LogEntry
 from nuntwist.core.operations.writes.conflicts import Conflicts
 from nuntwist.core.pipeline.arbitration import Arbitration
 from nuntwist.core.pipeline.state_machine import StateMachine
@@ -218,7 +218,7 @@ class Case:
         database = self.database
         for key, held in self.model.items():
             entry = database.find(key.encode())
-            seen = (None, GONE) if entry is None else (entry[VALUE], entry[VERSION])
+            seen = (None, GONE) if entry is None else (entry.value, entry.version)
             expected = None if held.value is None else held.value.encode()
             assert seen == (expected, held.version), key
             names = [f"$conflicts_{key}_{number}".encode() for number, _ in held.pending]

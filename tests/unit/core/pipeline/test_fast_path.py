@@ -7,7 +7,6 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from nuntwist.base.log_entry import STAMP
 from nuntwist.core.pipeline import fast_path
 from nuntwist.testing import EPOCH_2026, MemoryNode, client_frame
 from tests.support.memory_nodes import plugins
@@ -192,7 +191,7 @@ def test_reads_use_the_fast_path_while_writes_are_refused(taken: list[int]) -> N
 def test_plain_writes_of_a_batch_share_one_stamp() -> None:
     node = MemoryNode()
     node.admin("create-db d t", "use-db d t", "set a 1\nset b 2", "set c 3")
-    a, b, c = [op[STAMP] for ops in node.oplog.read(1) for op in ops]
+    a, b, c = [op.stamp for ops in node.oplog.read(1) for op in ops]
     assert a == b < c
 
 

@@ -8,7 +8,6 @@ from unittest import mock
 import pytest
 
 from nuntwist.base.limits import Limits, Quota
-from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.core.operations.writes.write_kinds import KINDS
 from nuntwist.core.operations.writes.writer import Writer
 from nuntwist.core.pipeline import fast_path, fast_path_json
@@ -125,7 +124,7 @@ def outcome(limits: Limits, dialect: str, chunks: list[bytes]) -> tuple[bytes, l
     before = node.core.journal.index
     for chunk in chunks:
         client.deliver(chunk)
-    logged = [(entry[KEY], entry[VALUE]) for batch in node.oplog.read(before) for entry in batch]
+    logged = [(entry.key, entry.value) for batch in node.oplog.read(before) for entry in batch]
     return client.taken(), logged
 
 

@@ -2,7 +2,7 @@
 
 from collections import deque
 
-from nuntwist.base.log_entry import SET
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.core.pipeline import fast_path, fast_path_json
 from nuntwist.model.view import View
 from nuntwist.testing import MemoryNode
@@ -24,7 +24,7 @@ def test_a_view_keeps_the_entries_that_fast_paths_replace() -> None:
     message = b'{"id":9,"method":"set","params":{"key":"a","value":2}}'
     assert fast_path_json.run(pipeline, session, [message], 0, 1) == 1
     index = pipeline.journal.index + 1
-    replicated = deque([(b"2", 1, index, 0, SET, database.number, b"b")])
+    replicated = deque([LogEntry(b"2", 1, index, 0, SET, database.number, b"b")])
     fast_path.apply_sets(pipeline.journal, {database.number: database}, replicated, index)
 
     assert database.value(b"a") == database.value(b"b") == b"2"

@@ -6,7 +6,6 @@ import pytest
 from twisted.logger import capturedLogs
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import INDEX, KEY
 from nuntwist.core.protocol.calls.call import DeclaredOperation
 from nuntwist.testing import LineConnection, MemoryNode
 from tests.support.memory_nodes.faulty import LateOplog
@@ -85,7 +84,7 @@ def test_log_indexes_have_no_gaps_and_stamps_never_decrease(
     client = connect(node)
     client.send("set a 1\nincrement n\nset b 2\nremove a\nset a 2")
     ops = [op for batch in oplog.read(0) for op in batch]
-    assert [op[INDEX] for op in ops] == list(range(1, len(ops) + 1))
+    assert [op.index for op in ops] == list(range(1, len(ops) + 1))
     created, set_a, increment, set_b, remove, again = [op[3] for op in ops]
     # A write on the fast path gets the same timestamp as the operation before it in its batch.
     assert created < set_a == increment == set_b < remove == again
@@ -113,7 +112,7 @@ def test_reads_and_watches_still_work_while_the_log_refuses_writes(
     assert admin.ask("create-db e t") == "create-db success\nok \n"
     assert admin.ask("get $$user_ana") == "value <Empty>\nok \n"
     ops = [op for batch in oplog.read(0) for op in batch]
-    assert [op[INDEX] for op in ops] == list(range(1, len(ops) + 1))
+    assert [op.index for op in ops] == list(range(1, len(ops) + 1))
 
 
 # -- a log that becomes durable later --------------------------------------------------------------
@@ -375,7 +374,7 @@ def test_reads_of_removed_keys_leave_no_tombstones(node: MemoryNode) -> None:
     assert client.received() == "ok \nok \nok \nvalue <Empty>\nok \nvalue 2\nok \n"
     database = node.core.catalogue.by_name[b"d"]
     assert database.find(b"a") is None
-    assert [op[KEY] for shard in database.shards for op in shard.values() if op[0] is None] == []
+    assert [op.key for shard in database.shards for op in shard.values() if op[0] is None] == []
 
 
 def test_an_error_in_a_later_turn_ends_that_connection_alone(

@@ -4,7 +4,6 @@ import pytest
 from twisted.logger import LogLevel, capturedLogs
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY
 from nuntwist.core.protocol.calls.requests import Concern
 from nuntwist.errors import CommandError
 from nuntwist.testing.conformance.storage import load
@@ -65,7 +64,7 @@ def test_a_delta_has_the_writes_that_still_wait_for_the_majority() -> None:
     nodes.run(0.5)
     assert admin.received().count("ok \n") == 6
     header, entries = load(nodes.nodes[1].storage)[max(held(nodes, 1))]
-    assert sorted(entry[KEY] for entry in entries[header.base_entries :]) == [b"new", b"removed"]
+    assert sorted(entry.key for entry in entries[header.base_entries :]) == [b"new", b"removed"]
 
 
 @pytest.mark.many_cases

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred, execute
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import INDEX, KEY, VALUE, VERSION, LogEntry
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.core.snapshots import snapshotter
 from nuntwist.core.snapshots.snapshotter import COMMITTING
 from nuntwist.errors import CorruptData, StorageUnavailable
@@ -76,20 +76,20 @@ def contents(node: MemoryNode, name: bytes = b"d") -> dict[bytes, tuple[bytes | 
     """Return the value and the version of each key in memory."""
     database = node.core.catalogue.by_name[name]
     entries = (op for shard in range(64) for op in database.entries(shard))
-    return {op[KEY]: (op[VALUE], op[VERSION]) for op in entries}
+    return {op.key: (op.value, op.version) for op in entries}
 
 
 def saved(storage: DiskStorage, number: int = 1) -> dict[bytes, tuple[bytes | None, int]]:
     """Return the value and the version of each key in the stored snapshot of a database."""
-    newest = {op[KEY]: op for op in load(storage)[number][1]}
-    return {key: (op[VALUE], op[VERSION]) for key, op in newest.items() if op[INDEX]}
+    newest = {op.key: op for op in load(storage)[number][1]}
+    return {key: (op.value, op.version) for key, op in newest.items() if op.index}
 
 
 def in_deltas(storage: DiskStorage) -> list[bytes]:
     """Return the sorted keys in the deltas of the first database."""
     header, ops = load(storage)[1]
     return (
-        [] if header.base_entries is None else sorted(op[KEY] for op in ops[header.base_entries :])
+        [] if header.base_entries is None else sorted(op.key for op in ops[header.base_entries :])
     )
 
 

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 from twisted.internet.defer import Deferred
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.storage.snapshots.stores.disk import DiskStorage
 from nuntwist.testing import MemoryNode
 from tests.support.memory_nodes.faulty import ShortOplog
@@ -89,7 +88,7 @@ class World:
         found: State = {}
         for name, database in self.node.core.catalogue.by_name.items():
             ops = (op for shard in range(64) for op in database.entries(shard))
-            found[name] = {op[KEY]: (op[VALUE], op[VERSION]) for op in ops}
+            found[name] = {op.key: (op.value, op.version) for op in ops}
         del found[b"$admin"]
         return found
 

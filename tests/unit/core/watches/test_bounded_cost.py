@@ -6,7 +6,7 @@ from itertools import pairwise
 import pytest
 from msgspec import Raw, json
 
-from nuntwist.base.log_entry import PUBLISH
+from nuntwist.base.log_entry import PUBLISH, LogEntry
 from nuntwist.core.commit.node_state import NodeRole
 from nuntwist.core.protocol.calls.requests import Published
 from nuntwist.core.sessions import subscriptions, topics
@@ -170,7 +170,9 @@ def test_a_secondary_drops_a_flood_of_messages(monkeypatch: pytest.MonkeyPatch) 
     message = json.encode(Published(value=Raw(b"1"), session="", user="eve"))
     for turn in (1, 2):
         for _ in range(5):
-            node.core.pipeline.state.apply((message, 0, 1, 0, PUBLISH, number, b"rooms/1/a"))
+            node.core.pipeline.state.apply(
+                LogEntry(message, 0, 1, 0, PUBLISH, number, b"rooms/1/a")
+            )
         site.node.settle()
         assert methods(pages[0]) == ["message"] * 2
         assert methods(site.back_end) == ["message"] * 5
@@ -192,7 +194,7 @@ def test_a_flood_does_not_drop_other_messages(
     number = node.core.catalogue.by_name[b"d"].number
     for user, target in [("eve", b"rooms/1/a")] * 5 + [(sender, key)]:
         message = json.encode(Published(value=Raw(b"1"), session="", user=user))
-        node.core.pipeline.state.apply((message, 0, 1, 0, PUBLISH, number, target))
+        node.core.pipeline.state.apply(LogEntry(message, 0, 1, 0, PUBLISH, number, target))
     site.node.settle()
     assert [notification["params"]["from"] for notification in pages[0].messages()] == [
         "eve",

@@ -9,7 +9,7 @@ from twisted.internet.abstract import FileDescriptor
 from twisted.internet.task import Clock
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import SET
+from nuntwist.base.log_entry import SET, LogEntry
 from nuntwist.core.sessions.backlogs import QUEUED_KEY_MEMORY, Backlog
 from nuntwist.core.sessions.topics import KeyTopic
 from nuntwist.core.watches import catch_up, chunk_cache, large_steps
@@ -155,7 +155,7 @@ def test_a_backlog_forgets_only_the_keys_that_all_its_pages_have() -> None:
     backlog.cursors = {"fast": 0, "slow": 0}
     for sequence in range(1, 1_001):
         key = b"%d" % sequence
-        topic.changes[key] = sequence, (b"", 0, 0, 0, SET, 0, key)
+        topic.changes[key] = sequence, LogEntry(b"", 0, 0, 0, SET, 0, key)
         topic.mark(sequence)
         backlog.extend(topic)
         topic.passed(sequence)

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 import pytest
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.core.operations import watches
 from nuntwist.core.sessions.watch_set import ReadScope
 from nuntwist.core.watches import catch_up, chunk_cache, notifications, step_writer
@@ -337,7 +336,7 @@ def record_states(patch: pytest.MonkeyPatch, node: MemoryNode) -> dict[str, dict
         position = position_of(*arguments)
         database = node.core.catalogue.by_name[b"d"]
         entries = filter(None, (database.find(key.encode()) for key in KEYS))
-        state = {entry[KEY].decode(): entry[VALUE].decode() for entry in entries if entry[VALUE]}
+        state = {entry.key.decode(): entry.value.decode() for entry in entries if entry.value}
         states[position.decode()] = state
         return position
 

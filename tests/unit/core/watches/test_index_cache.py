@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import REMOVE, SET
+from nuntwist.base.log_entry import REMOVE, SET, LogEntry
 from nuntwist.core.watches import index_cache
 from nuntwist.model import key_index
 from nuntwist.model.database import TOKEN_KEY, USER_PREFIX, StoredDatabase
@@ -54,17 +54,17 @@ def test_indexes_are_right_after_writes_during_their_build(
         monkeypatch.setattr(field_index, name, value)
     rng, database = random.Random(seed), StoredDatabase(1, b"d", b"none")
     data = {b"%d" % number: number % 7 for number in range(0, 3_000, 2)}
-    database.load([(b"%d" % value, 0, 1, 1, SET, 1, key) for key, value in data.items()])
+    database.load([LogEntry(b"%d" % value, 0, 1, 1, SET, 1, key) for key, value in data.items()])
 
     def write() -> None:
         for _ in range(4):
             key = b"%d" % rng.randrange(3_000)
             if rng.random() < 0.4:
                 data.pop(key, None)
-                database.store((None, -1, 2, 2, REMOVE, 1, key))
+                database.store(LogEntry(None, -1, 2, 2, REMOVE, 1, key))
             else:
                 data[key] = rng.randrange(7)
-                database.store((b"%d" % data[key], 0, 2, 2, SET, 1, key))
+                database.store(LogEntry(b"%d" % data[key], 0, 2, 2, SET, 1, key))
 
     for _ in database.key_index.build():
         write()
@@ -97,7 +97,9 @@ def test_many_runs_are_merged_in_steps_of_similar_size(
         "periodic": [number % run_length for number in numbers],
     }[order]
     database = StoredDatabase(1, b"d", b"none")
-    database.load([(b"%d" % values[key], 0, 1, 1, SET, 1, b"%05d" % key) for key in numbers])
+    database.load(
+        [LogEntry(b"%d" % values[key], 0, 1, 1, SET, 1, b"%05d" % key) for key in numbers]
+    )
     list(database.key_index.build())
     index = FieldIndex(database, b"", EVERYTHING, None, ((),))
     sizes = [index.count(EVERYTHING) for _ in index.build()]
@@ -112,8 +114,8 @@ def test_a_built_index_equals_one_maintained_by_writes() -> None:
     for number in range(300):
         value = {"a": {"b": number % 7}, "c": "x" * (number % 50) ** 2} if number % 9 else [number]
         key = b"%d" % number if number else TOKEN_KEY
-        database.store((json.dumps(value).encode(), 0, 1, 1, SET, 1, key))
-    database.store((b'{"c":1}', 0, 1, 1, SET, 1, USER_PREFIX + b"ann"))
+        database.store(LogEntry(json.dumps(value).encode(), 0, 1, 1, SET, 1, key))
+    database.store(LogEntry(b'{"c":1}', 0, 1, 1, SET, 1, USER_PREFIX + b"ann"))
     list(built.build())
     assert built.scan(EVERYTHING, 999) == written.scan(EVERYTHING, 999)
     assert (built.size, built._of_long) == (written.size, written._of_long)
@@ -121,13 +123,13 @@ def test_a_built_index_equals_one_maintained_by_writes() -> None:
 
 def test_callers_share_a_build_and_a_load_restarts_it() -> None:
     database, keys = StoredDatabase(1, b"d", b"none"), [b"%d" % number for number in range(4_000)]
-    database.load([(b"1", 0, 1, 1, SET, 1, key) for key in keys[:2_000]])
+    database.load([LogEntry(b"1", 0, 1, 1, SET, 1, key) for key in keys[:2_000]])
     first, second = database.key_index.build(), database.key_index.build()
     for _ in range(20):
         next(first)
         next(second)
     assert not database.key_index.is_complete
-    database.load([(b"1", 0, 1, 1, SET, 1, key) for key in keys[2_000:]])
+    database.load([LogEntry(b"1", 0, 1, 1, SET, 1, key) for key in keys[2_000:]])
     for _ in zip(first, second, strict=False):
         pass
     assert database.key_index.scan(EVERYTHING, 9_000) == sorted(keys)
@@ -138,8 +140,8 @@ def test_only_growth_freezes_the_heap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_index, "_FREEZE_AFTER", 100)
     monkeypatch.setattr(key_index, "freeze_heap", lambda: freezes.append(None))
     for number in range(5_000):
-        database.store((b"1", 0, 1, 1, SET, 1, b"%d" % number))
-        database.store((None, -1, 1, 1, REMOVE, 1, b"%d" % (number - 600)))
+        database.store(LogEntry(b"1", 0, 1, 1, SET, 1, b"%d" % number))
+        database.store(LogEntry(None, -1, 1, 1, REMOVE, 1, b"%d" % (number - 600)))
     assert len(freezes) == 1
 
 

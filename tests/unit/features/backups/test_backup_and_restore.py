@@ -5,7 +5,6 @@ import base64
 import pytest
 from twisted.internet.defer import maybeDeferred
 
-from nuntwist.base.log_entry import KEY, VALUE, VERSION
 from nuntwist.features.backups.transfers import AT_ONCE, IDLE_SECONDS
 from nuntwist.model.database import MEMBERS_KEY, RESTORED
 from nuntwist.storage.archive_format import ArchiveHead, ArchiveReader, DatabaseHead
@@ -29,8 +28,8 @@ def contents(archive: bytes) -> Contents:
         if isinstance(piece, DatabaseHead):
             current = found[piece.name] = {}
         elif isinstance(piece, list):
-            assert not current.keys() & {op[KEY] for op in piece}
-            current.update({op[KEY]: (op[VALUE], op[VERSION]) for op in piece})
+            assert not current.keys() & {op.key for op in piece}
+            current.update({op.key: (op.value, op.version) for op in piece})
             current.pop(RESTORED, None)
         else:
             assert isinstance(piece, ArchiveHead)

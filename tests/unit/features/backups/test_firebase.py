@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.base.log_entry import KEY, VALUE
 from nuntwist.base.text import NotText
 from nuntwist.features.backups import firebase
 from nuntwist.features.backups.firebase import Conversion, WrongExport, read_export
@@ -28,7 +27,7 @@ def convert(
     export = read_export(io.BytesIO(text.encode() if isinstance(text, str) else text))
     entries = conversion.entries(export)
     return {
-        entry[KEY].decode(): to_json(entry[VALUE] or b"").decode() for entry in entries
+        entry.key.decode(): to_json(entry.value or b"").decode() for entry in entries
     }, conversion
 
 

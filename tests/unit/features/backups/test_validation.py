@@ -37,7 +37,7 @@ def test_a_database_name_is_valid_only_if_a_client_could_create_it(
 def test_an_entry_that_a_client_could_set_is_accepted(
     key: bytes, value: bytes, version: int
 ) -> None:
-    check_entry((value, version, 5, 1, SET, 7, key))
+    check_entry(LogEntry(value, version, 5, 1, SET, 7, key))
 
 
 @pytest.mark.parametrize(
@@ -57,13 +57,13 @@ def test_an_entry_that_no_client_could_set_is_refused(
     key: bytes, value: bytes, version: int
 ) -> None:
     with pytest.raises(CommandError, match="contains an invalid entry"):
-        check_entry((value, version, 5, 1, SET, 7, key))
+        check_entry(LogEntry(value, version, 5, 1, SET, 7, key))
 
 
 def test_a_permission_list_that_cannot_be_set_is_refused() -> None:
-    check_entry((b"r a,b", 0, 5, 1, SET, 7, b"$$permission_$all"))
+    check_entry(LogEntry(b"r a,b", 0, 5, 1, SET, 7, b"$$permission_$all"))
     with pytest.raises(CommandError, match=r"permission_\$all: invalid permission list"):
-        check_entry((b"garbage", 0, 5, 1, SET, 7, b"$$permission_$all"))
+        check_entry(LogEntry(b"garbage", 0, 5, 1, SET, 7, b"$$permission_$all"))
 
 
 def test_arbitrary_bytes_are_quoted_as_one_short_printable_line() -> None:
@@ -84,7 +84,7 @@ def test_the_token_the_connection_count_and_the_member_list_are_local_keys(
 
 def test_the_entry_that_lists_a_database_is_distinguished_from_ordinary_keys() -> None:
     by_id = {7: StoredDatabase(7, b"d", b"none")}
-    created: LogEntry = (b"", 0, 7, 1, CREATE_DATABASE, 0, b"d")
+    created = LogEntry(b"", 0, 7, 1, CREATE_DATABASE, 0, b"d")
     assert is_listing(created, by_id)
-    assert not is_listing((b"", 0, 7, 1, SET, 0, b"other"), by_id)
-    assert not is_listing((b"", 0, 8, 1, SET, 0, b"d"), by_id)
+    assert not is_listing(LogEntry(b"", 0, 7, 1, SET, 0, b"other"), by_id)
+    assert not is_listing(LogEntry(b"", 0, 8, 1, SET, 0, b"d"), by_id)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nuntwist.base.limits import Limits
-from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
+from nuntwist.base.log_entry import REMOVE, SET, LogEntry
 from nuntwist.model.access.permissions import matches
 from nuntwist.model.database import StoredDatabase
 from nuntwist.model.queries import listing
@@ -40,17 +40,17 @@ class Model:
 
     def set(self, key: bytes) -> None:
         self.index += 1
-        self.database.store((b"v", 0, self.index, self.index, SET, 1, key))
+        self.database.store(LogEntry(b"v", 0, self.index, self.index, SET, 1, key))
 
     def remove(self, key: bytes, durable: bool) -> None:
         self.index += 1
-        op: LogEntry = (None, -1, self.index, self.index, REMOVE, 1, key)
+        op = LogEntry(None, -1, self.index, self.index, REMOVE, 1, key)
         self.database.store(op)
         if durable:
             self.database.purge(op)
 
     def listed(self) -> set[bytes]:
-        return {op[KEY] for shard in self.database.shards for op in shard.values() if op[0]}
+        return {op.key for shard in self.database.shards for op in shard.values() if op[0]}
 
 
 KEYS = st.one_of(

@@ -20,19 +20,19 @@ FIRST, SECOND = Epoch(1, 0x0123456789ABCDEF), Epoch(2, 0xFEDCBA9876543210)
 STAMP = 1767323045678 << 16
 
 # The entry kinds are literal numbers, so that a changed constant cannot hide a format change.
-OPS: list[LogEntry] = [
-    (b"newer scrypt$hash", 0, 1, STAMP, 3, 1, b"shop"),
-    (b"scrypt$hash", 0, 2, STAMP + 1, 1, 1, b"$$token"),
-    ("värde\n".encode(), 2**40, 3, STAMP + 2, 1, 1, "clé".encode()),
-    (b"\xff\x00", -2, 4, 2**64 - 3, 1, 2**63, b""),
-    (None, -1, 5, 2**64 - 2, 2, 1, b"gone"),
-    (b"", 0, 6, 2**64 - 1, 4, 1, b"shop"),
+OPS = [
+    LogEntry(b"newer scrypt$hash", 0, 1, STAMP, 3, 1, b"shop"),
+    LogEntry(b"scrypt$hash", 0, 2, STAMP + 1, 1, 1, b"$$token"),
+    LogEntry("värde\n".encode(), 2**40, 3, STAMP + 2, 1, 1, "clé".encode()),
+    LogEntry(b"\xff\x00", -2, 4, 2**64 - 3, 1, 2**63, b""),
+    LogEntry(None, -1, 5, 2**64 - 2, 2, 1, b"gone"),
+    LogEntry(b"", 0, 6, 2**64 - 1, 4, 1, b"shop"),
 ]
 BATCHES = [(FIRST, OPS[:2], 0), (FIRST, OPS[2:3], 2), (SECOND, OPS[3:], 2)]
-WITH_FIELDS: list[LogEntry] = [
-    (b"v", 0, 1, STAMP, 1, 1, b"k"),
-    (None, -1, 2, STAMP + 1, 2, 1, b"k"),
-    (b"w", 0, 3, STAMP + 2, 1, 1, b"k"),
+WITH_FIELDS = [
+    LogEntry(b"v", 0, 1, STAMP, 1, 1, b"k"),
+    LogEntry(None, -1, 2, STAMP + 1, 2, 1, b"k"),
+    LogEntry(b"w", 0, 3, STAMP + 2, 1, 1, b"k"),
 ]
 
 

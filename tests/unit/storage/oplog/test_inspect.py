@@ -361,7 +361,7 @@ def test_a_trimmed_log_keeps_its_position_when_a_repair_removes_all_entries() ->
 def test_an_unknown_entry_kind_is_reported_although_its_checksum_is_valid() -> None:
     """Recovery would stop at this record, so the inspection must decode every record, and not only
     verify its checksum."""
-    record = encode(EPOCH, ORIGIN, [(b"", 0, 1, 5, 200, 7, b"k")])
+    record = encode(EPOCH, ORIGIN, [LogEntry(b"", 0, 1, 5, 200, 7, b"k")])
     files = log_of(SEGMENT_HEAD + record + encode(EPOCH, ORIGIN, [op(2)]))
     (damage,) = damages(files)
     assert isinstance(damage, Newer)

@@ -36,7 +36,7 @@ def batches(draw: st.DrawFn) -> list[LogEntry]:
         value = None if kind == REMOVE else draw(st.binary(max_size=80))
         version = draw(st.integers(-(2**63), 2**63 - 1))
         key = draw(st.binary(max_size=40))
-        ops.append((value, version, index, draw(U64), kind, draw(U64), key))
+        ops.append(LogEntry(value, version, index, draw(U64), kind, draw(U64), key))
     return ops
 
 
@@ -86,8 +86,8 @@ def test_a_record_decodes_to_the_entries_and_header_that_were_encoded(
 
 
 GOLDEN_OPS: Sequence[LogEntry] = [
-    (b"value", 3, 0x0102030405060708, 0x1112131415161718, SET, 0x21, b"key"),
-    (None, -1, 0x0102030405060709, 0x1112131415161719, REMOVE, 0x21, b"gone"),
+    LogEntry(b"value", 3, 0x0102030405060708, 0x1112131415161718, SET, 0x21, b"key"),
+    LogEntry(None, -1, 0x0102030405060709, 0x1112131415161719, REMOVE, 0x21, b"gone"),
 ]
 GOLDEN = bytes.fromhex(
     "3b4119b2" "cb4aa008" "54000000" "02000000" "02000000"
@@ -120,13 +120,13 @@ def test_optional_fields_are_skipped() -> None:
     fields = struct.pack("<H", 6) + b"\x01\x00\x02\x00\xab\xcd"
     body = packed(flags=1, fields=fields) + packed() + packed(flags=1, fields=b"\0\0")
     _, ops = parse(sealed(body, 3))
-    assert ops == [(b"value", -2, index, 99, SET, 7, b"key") for index in (1, 2, 3)]
+    assert ops == [LogEntry(b"value", -2, index, 99, SET, 7, b"key") for index in (1, 2, 3)]
 
 
 def test_a_removal_entry_may_have_optional_fields() -> None:
     data = struct.pack("<BBHIIQQq", REMOVE, 1, 0, 3, 0, 7, 99, -1) + b"key" + b"\x01\x00z"
     _, ops = parse(sealed(data, 1))
-    assert ops == [(None, -1, 1, 99, REMOVE, 7, b"key")]
+    assert ops == [LogEntry(None, -1, 1, 99, REMOVE, 7, b"key")]
 
 
 @pytest.mark.parametrize("body", [packed(flags=2), packed(kind=9), packed(reserved=1)])

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from nuntwist.base.log_entry import KEY, REMOVE, SET, LogEntry
+from nuntwist.base.log_entry import REMOVE, SET, LogEntry
 from nuntwist.interfaces import SnapshotHeader
 from nuntwist.model.database import RESPONSES_PREFIX, SnapshotSize, StoredDatabase, local_entry
 from nuntwist.model.ranges import EVERYTHING
@@ -24,7 +24,7 @@ from nuntwist.storage.snapshots.contents import (
 
 
 def entry(key: bytes, value: bytes = b"v") -> LogEntry:
-    return (value, 0, 1, 1, SET, 7, key)
+    return LogEntry(value, 0, 1, 1, SET, 7, key)
 
 
 def numbered(count: int, value: bytes = b"v") -> list[LogEntry]:
@@ -39,7 +39,7 @@ def holding(entries: Sequence[LogEntry]) -> StoredDatabase:
 
 
 def remove(database: StoredDatabase, key: bytes) -> None:
-    tombstone = (None, -1, 2, 0, REMOVE, 7, key)
+    tombstone = LogEntry(None, -1, 2, 0, REMOVE, 7, key)
     database.store(tombstone)
     database.purge(tombstone)
 
@@ -67,11 +67,11 @@ def base_of(database: StoredDatabase, partitions: int = 1) -> Any:
 @pytest.mark.parametrize("partitions", [1, 8])
 def test_a_base_is_sorted_and_evenly_split(partitions: int) -> None:
     entries, internal = [*numbered(5_300), entry(b"\xff" * 20)], entry(RESPONSES_PREFIX + b"s")
-    database = holding([internal, *entries, (None, -1, 2, 0, REMOVE, 7, b"removed")])
+    database = holding([internal, *entries, LogEntry(None, -1, 2, 0, REMOVE, 7, b"removed")])
     database.store(local_entry(database, b"$connections", b"1", 0))
     database.key_index.discard()
     writer = base_of(database, partitions)
-    assert writer.entries() == [*sorted(entries, key=lambda one: one[KEY]), internal]
+    assert writer.entries() == [*sorted(entries, key=lambda one: one.key), internal]
     assert sorted(writer.parts) == list(range(partitions))
     sizes = [len(part) for part in writer.parts.values()]
     assert max(sizes) - min(sizes) <= partitions
@@ -94,10 +94,10 @@ def test_a_base_ignores_changes_that_are_made_while_it_is_written(
         if is_dropped:
             list(islice(freeing, 40))
             continue
-        for key in (internal[KEY], b"k%d" % (step * 211), b"k%d" % (9_999 - step)):
+        for key in (internal.key, b"k%d" % (step * 211), b"k%d" % (9_999 - step)):
             remove(database, key)
         for key in (b"k%d-new" % (step * 97), b"k%d" % (step * 101), b"k%d" % (10_002 - step)):
-            database.store((b"later", 1, 2, 2, SET, 7, key))
+            database.store(LogEntry(b"later", 1, 2, 2, SET, 7, key))
     assert writer.entries() == [*sorted(entries), internal]
 
 

@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.base.log_entry import KEY, STAMP, VALUE, VERSION
 from nuntwist.errors import StartError
 from nuntwist.interfaces import IOplog, IStorage
 from nuntwist.server.node import Node
@@ -31,7 +30,7 @@ def state(node: MemoryNode) -> State:
     found: State = {}
     for name, database in node.core.catalogue.by_name.items():
         ops = (op for shard in range(64) for op in database.entries(shard))
-        found[name] = {op[KEY]: (op[VALUE], op[VERSION]) for op in ops}
+        found[name] = {op.key: (op.value, op.version) for op in ops}
     del found[b"$admin"]
     return found
 
@@ -65,7 +64,7 @@ def test_a_node_without_a_log_continues_from_its_snapshots() -> None:
     assert (node.oplog.first, node.oplog.count) == (last + 1, 3)
     # New timestamps are later than the loaded ones, although the clock of this node is behind.
     database = node.core.catalogue.by_name[b"d"]
-    stamps = {op[KEY]: op[STAMP] for shard in range(64) for op in database.entries(shard)}
+    stamps = {op.key: op.stamp for shard in range(64) for op in database.entries(shard)}
     assert min(stamps[b"a"], stamps[b"c"]) > stamps[b"$$token"]
     again = MemoryNode(FileOplog(files, 1), storage)
     assert state(again) == state(node)

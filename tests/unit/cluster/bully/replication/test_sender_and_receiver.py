@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nuntwist.base.log_entry import INDEX, NO_EPOCH, START, Epoch, Position
+from nuntwist.base.log_entry import NO_EPOCH, START, Epoch, Position
 from nuntwist.cluster.bully.replication.messages import (
     MAX_EPOCHS,
     Append,
@@ -143,7 +143,7 @@ class Machine:
         self.log = MemoryOplog(1 << 30)
         self.log.open()
         for record in whole:
-            if record.entries[-1][INDEX] <= index:
+            if record.entries[-1].index <= index:
                 self.log.append_records([record])
 
     def commit(self, index: int) -> None:

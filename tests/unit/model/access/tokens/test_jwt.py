@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.defer import execute
 
+from nuntwist.base.log_entry import LogEntry
 from nuntwist.cluster.forwarding.requests import ClientIdentity, encode_call
 from nuntwist.core.protocol.calls.results import WriteResult, Written
 from nuntwist.core.protocol.classic.parser import parse
@@ -795,7 +796,7 @@ def test_unencrypted_signing_keys_are_ignored() -> None:
     database = node.core.catalogue.by_name[b"d"]
     oct_key = {"kty": "oct", "k": jwt.utils.base64url_encode(SECRET.encode()).decode()}
     text = json.dumps({"keys": [oct_key]}).encode()
-    database.store((text, 5, database.last_index, 0, 0, database.number, b"$$signing_keys"))
+    database.store(LogEntry(text, 5, database.last_index, 0, 0, database.number, b"$$signing_keys"))
     assert node.tcp().ask(f"use-db d jwt {signed()}") == INVALID
 
 

@@ -127,9 +127,9 @@ def test_the_bytes_of_a_snapshot_match_the_documented_format(
     files = SimulatedFiles()
     storage = DiskStorage(files, maybeDeferred, rng=random.Random(1))
     head = SnapshotHeader(7, b"shop", b"newer", 0x1122, Epoch(3, 0xABC), 1, 9, ((8, b"e"),))
-    ops: list[LogEntry] = [
-        (b"value", 3, 0x1121, 0x0102030405060708, SET, 7, b"key"),
-        (b"", -2, 0x1120, 0x0102030405060707, SET, 7, b"k"),
+    ops = [
+        LogEntry(b"value", 3, 0x1121, 0x0102030405060708, SET, 7, b"key"),
+        LogEntry(b"", -2, 0x1120, 0x0102030405060707, SET, 7, b"k"),
     ]
     save(storage, head, ops[:1], ops[1:])
     (name,) = partitions(files)
