@@ -18,7 +18,7 @@ They share these modules:
 - ``files``: copies the uploaded files of an archive, to and from a ``files_folder``.
 - ``replaced``: keeps a copy of the data that a restore replaces.
 - ``disk_space``: decides whether that copy and the restored data fit on the disk.
-- ``offline_restore``: runs a private node for a restore into a stopped one.
-- ``restore_check``: keeps a restore away from the snapshots of other nodes.
+- ``local_node``: finds the node on this machine, and runs a private one while that is stopped.
+- ``storage_check``: keeps a restore away from the snapshots of other nodes.
 - ``plugin_storage``: reads the snapshots of a plugin without a node.
 """

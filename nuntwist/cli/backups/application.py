@@ -31,16 +31,17 @@ from nuntwist.cli.backups.archive_options import DISCARD, discard_option
 from nuntwist.cli.backups.archive_transfer import send, time_of_backup, verify
 from nuntwist.cli.backups.backup import make_backup
 from nuntwist.cli.backups.copy_target import empty_directory, require_unused_target
+from nuntwist.cli.backups.disk_space import check_disk_space
 from nuntwist.cli.backups.files import FileRestore
-from nuntwist.cli.backups.files_folder import FOLDER_NAME, BackupFolder
-from nuntwist.cli.backups.offline_restore import (
+from nuntwist.cli.backups.files_folder import FOLDER_NAME, FilesFolder
+from nuntwist.cli.backups.local_node import (
     as_owner_of,
-    check_disk_space,
     data_directory,
     give_to_owner_of,
+    is_node_running,
 )
 from nuntwist.cli.backups.replaced import ARCHIVE, ReplacedData, options_to_undo
-from nuntwist.cli.backups.restore_check import check_in_subprocess, has_node_started
+from nuntwist.cli.backups.storage_check import check_in_subprocess, has_node_started
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, interruptible, printable, remark, say
 from nuntwist.cli.text_input import STANDARD
@@ -204,7 +205,7 @@ def _check_storage(folder: Path) -> None:
     data = data_directory()
     with file_errors(str(data)):
         # A running node has taken over its storage already.
-        if not is_lock_held(data / LOCK_NAME):
+        if not is_node_running():
             check_in_subprocess(time_of_backup(str(folder / ARCHIVE)), **as_owner_of(data))
 
 
@@ -217,7 +218,7 @@ def _restore_copy(node: RemoteNode, folder: Path, flags: list[str]) -> None:
         _restore_into_directory(node, folder, flags, is_named=False)
     except NodeError:
         # Otherwise the next attempt would be refused. A pending restore is completed by the server.
-        if not RestoreRequest(data).pending.exists() and not is_lock_held(data / LOCK_NAME):
+        if not RestoreRequest(data).pending.exists() and not is_node_running():
             with suppress(OSError):
                 empty_directory(data)
         raise
@@ -237,7 +238,7 @@ def _restore_into_directory(
         contents = verify(archive, str(folder / ARCHIVE), [])
     with file_errors(str(data)), ExitStack() as cleanup:
         check_disk_space(contents.stored_bytes.total(), other_bytes(folder))
-        is_running = is_lock_held(data / LOCK_NAME)
+        is_running = is_node_running()
         _check_accounts(folder, is_running)
         if (is_running or is_named) and not request.root.is_dir():
             # Only nun-db serve can restart its node, so any other node restores online.
@@ -276,7 +277,7 @@ def restore_keys(
     :param before_commit: called just before the keys are replaced.
     """
     path = str(folder / ARCHIVE)
-    files = FileRestore(BackupFolder.of(path, None), None, allow_missing_files)
+    files = FileRestore(FilesFolder.of(path, None), None, allow_missing_files)
     _link_files(folder)
     with reading(path) as archive:
         send(node, MODE, archive, names, files=files, before_change=before_commit)
@@ -302,7 +303,7 @@ def _served(node: RemoteNode) -> RemoteNode:
 
 def _link_files(folder: Path) -> None:
     """Give the node hard links to the files of a staged backup, so that they need no space."""
-    files = BackupFolder(str(folder / FOLDER_NAME))
+    files = FilesFolder(str(folder / FOLDER_NAME))
     if files.node_store is None:
         return
     with reading(str(folder / ARCHIVE)) as archive:

@@ -18,16 +18,9 @@ import click
 import msgspec
 
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.cli.backups.archive_files import (
-    reading,
-)
+from nuntwist.cli.backups.archive_files import reading
 from nuntwist.cli.backups.files import FileRestore
-from nuntwist.cli.classic_client import (
-    RemoteNode,
-    batches,
-    begins_with,
-    split_replies,
-)
+from nuntwist.cli.classic_client import RemoteNode, batches, begins_with, split_replies
 from nuntwist.cli.output import (
     CliError,
     complain,

@@ -11,40 +11,18 @@ from contextlib import ExitStack, nullcontext, suppress
 import click
 
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.cli.backups.archive_files import (
-    INCOMPLETE,
-    exists,
-    remove_incomplete,
-    writing,
-)
-from nuntwist.cli.backups.archive_options import (
-    databases_option,
-    folder_option,
-    replace_option,
-)
-from nuntwist.cli.backups.archive_transfer import (
-    INTERRUPTED,
-    fetch,
-    print_summary,
-)
+from nuntwist.cli.backups.archive_files import INCOMPLETE, exists, remove_incomplete, writing
+from nuntwist.cli.backups.archive_options import databases_option, folder_option, replace_option
+from nuntwist.cli.backups.archive_transfer import INTERRUPTED, fetch, print_summary
 from nuntwist.cli.backups.files import FileBackup, name_missing
-from nuntwist.cli.backups.files_folder import FOLDER_NAME, BackupFolder
-from nuntwist.cli.backups.offline_restore import data_directory
-from nuntwist.cli.backups.replaced import (
-    ReplacedData,
-    bucket_of,
-    options_to_undo,
-    stopped_node,
-    write_copy,
-)
-from nuntwist.cli.classic_client import (
-    RemoteNode,
-)
+from nuntwist.cli.backups.files_folder import FOLDER_NAME, FilesFolder
+from nuntwist.cli.backups.local_node import is_node_running, stopped_node
+from nuntwist.cli.backups.replaced import ReplacedData, bucket_of, options_to_undo, write_copy
+from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, complain, interruptible, remark, say, shown
 from nuntwist.cli.text_input import STANDARD
 from nuntwist.cli.usage import refuse_unused
 from nuntwist.errors import NodeError, counted
-from nuntwist.storage.data_directory import LOCK_NAME, is_lock_held
 
 
 @click.command()
@@ -87,9 +65,8 @@ def _keep_server_data(node: RemoteNode, file: str) -> None:
 
     That command lacks the node's settings, so it runs this one with them.
     """
-    is_running = is_lock_held(data_directory() / LOCK_NAME)
     with (
-        nullcontext(node) if is_running else stopped_node([]) as source,
+        nullcontext(node) if is_node_running() else stopped_node([]) as source,
         ReplacedData() as replaced,
     ):
         write_copy(source, [], file)
@@ -114,7 +91,7 @@ def make_backup(
     :raise CliError: if the backup has failed, or is incomplete.
     """
     began = time.monotonic()
-    target = None if no_files else BackupFolder.of(file, folder)
+    target = None if no_files else FilesFolder.of(file, folder)
     problems: list[str] = []
     suffix = ""
 

@@ -1,14 +1,12 @@
 """Checks that ``nun-db restore-app --copy`` replaces nothing, whichever shell it is run in."""
 
-import os
 import shutil
 from pathlib import Path
 from typing import Final
 
 from nuntwist.cli.accounts.store import served_directory
-from nuntwist.cli.backups.restore_check import describe_storage, time_of_snapshots
+from nuntwist.cli.backups.storage_check import describe_storage, node_config, time_of_snapshots
 from nuntwist.cli.output import CliError, printable
-from nuntwist.config import make_config
 from nuntwist.programs.serve.restore_request import RestoreRequest
 
 _OF_FILE_SYSTEM: Final = "lost+found"
@@ -34,7 +32,7 @@ def require_unused_storage() -> None:
 
     :raise NodeError: if it would, or if that cannot be found out.
     """
-    config = make_config({"app": os.curdir}, os.environ)
+    config = node_config()
     if time_of_snapshots(config) is not None:
         place, setting = describe_storage(config)
         raise _in_use(f"{place} has snapshots", setting)

@@ -7,10 +7,24 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from nuntwist.cli.output import printable
+from nuntwist.cli.backups.local_node import data_directory
+from nuntwist.cli.output import CliError, printable
 from nuntwist.storage.data_directory import RESERVE
 
 COPIES: Final = "replaced-*"
+
+
+def check_disk_space(stored_bytes: int, other_bytes: int = 0) -> int:
+    """Raise CliError unless the data directory has room for a restore beside its current data.
+
+    :param stored_bytes: the size of the entries, which go into both the log and a snapshot.
+    :param other_bytes: the size of everything else that the restore writes.
+    :return: the number of bytes that the restore needs.
+    """
+    size = 2 * stored_bytes + other_bytes
+    if reason := lack_of_space(data_directory(), size):
+        raise CliError(f"The restore {reason}: enlarge the volume. Nothing was changed.")
+    return size
 
 
 def lack_of_space(directory: Path, size: int, *, has_own_copy: bool = False) -> str:

@@ -7,21 +7,10 @@ import click
 from msgspec import structs
 
 from nuntwist.base.log_entry import LogEntry
-from nuntwist.cli.backups.archive_files import (
-    S3,
-    writing,
-)
-from nuntwist.cli.backups.archive_options import (
-    databases_option,
-    replace_option,
-)
-from nuntwist.cli.backups.archive_transfer import (
-    fetch,
-    print_summary,
-)
-from nuntwist.cli.classic_client import (
-    RemoteNode,
-)
+from nuntwist.cli.backups.archive_files import S3, writing
+from nuntwist.cli.backups.archive_options import databases_option, replace_option
+from nuntwist.cli.backups.archive_transfer import fetch, print_summary
+from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, printable
 from nuntwist.errors import counted
 from nuntwist.features.backups.import_sources import line_of

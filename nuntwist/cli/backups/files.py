@@ -15,7 +15,7 @@ from itertools import groupby
 from secrets import token_hex
 from typing import Final, override
 
-from nuntwist.cli.backups.files_folder import FOLDER_NAME, BackupFolder, is_intact
+from nuntwist.cli.backups.files_folder import FOLDER_NAME, FilesFolder, is_intact
 from nuntwist.cli.classic_client import RemoteNode, batches, split_replies, word
 from nuntwist.cli.output import CliError, complain, progress, remark, shown
 from nuntwist.errors import NodeError, counted
@@ -46,7 +46,7 @@ class FileBackup(ExitStack):
     :ivar failure: why the other objects were not all copied; empty if they were.
     """
 
-    def __init__(self, node: RemoteNode, folder: BackupFolder | None) -> None:
+    def __init__(self, node: RemoteNode, folder: FilesFolder | None) -> None:
         super().__init__()
         self._node = node
         self._folder = folder
@@ -69,7 +69,7 @@ class FileBackup(ExitStack):
         if self._folder is not None and time.monotonic() - self._renewed >= RENEW_SECONDS:
             self._renew(self._folder)
 
-    def _renew(self, folder: BackupFolder) -> None:
+    def _renew(self, folder: FilesFolder) -> None:
         # A failure is ignored: without a primary nothing is deleted, and a backup must still work.
         self._node.drop(f"files-hold {self._hold}")
         folder.renew_lock()
@@ -98,7 +98,7 @@ class FileBackup(ExitStack):
             problems.append(f"it lacks {lost} that the node does not have intact")
         return problems
 
-    def _copy_into(self, folder: BackupFolder) -> None:
+    def _copy_into(self, folder: FilesFolder) -> None:
         lacking = []
         with progress("Checking files", len(self.files)) as bar:
             for file in self.files:
@@ -143,7 +143,7 @@ class FileRestore:
     :ivar allow_missing: whether a key whose object is lost is restored without its file.
     """
 
-    folder: BackupFolder | None = None
+    folder: FilesFolder | None = None
     original: str | None = None
     allow_missing: bool = True
 

@@ -61,7 +61,7 @@ def is_intact(
     return checksum.text == file.record.checksum
 
 
-class BackupFolder:
+class FilesFolder:
     """The objects of backups, in a directory or at ``s3://BUCKET/PREFIX``."""
 
     def __init__(self, location: str) -> None:
@@ -70,7 +70,7 @@ class BackupFolder:
         self._lock = ""
 
     @classmethod
-    def of(cls, archive: str, chosen: str | None = None) -> BackupFolder | None:
+    def of(cls, archive: str, chosen: str | None = None) -> FilesFolder | None:
         """Return the chosen folder, or else the one beside an archive; None for a pipe."""
         if chosen is not None:
             return cls(chosen)

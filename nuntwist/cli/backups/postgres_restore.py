@@ -20,10 +20,10 @@ from nuntwist.cli.backups.archive_files import file_errors, reading, scratch_dir
 from nuntwist.cli.backups.archive_transfer import send, verify
 from nuntwist.cli.backups.copy_target import require_unused_storage
 from nuntwist.cli.backups.files import FileRestore
-from nuntwist.cli.backups.files_folder import BackupFolder
-from nuntwist.cli.backups.offline_restore import private_node
+from nuntwist.cli.backups.files_folder import FilesFolder
+from nuntwist.cli.backups.local_node import private_node
+from nuntwist.cli.backups.storage_check import node_config
 from nuntwist.cli.output import CliError, interruptible, say
-from nuntwist.config import make_config
 from nuntwist.errors import NodeError
 from nuntwist.model.access.rule_compatibility import NEEDS_BUCKET
 from nuntwist.programs.serve.stored_set import StoredSet
@@ -43,7 +43,7 @@ def restore_into_postgres(
 
     :param is_copy: whether the accounts get a new secret.
     """
-    config = make_config({"app": os.curdir}, os.environ)
+    config = node_config()
     if is_copy:
         require_unused_storage()
     location = _accounts_location() if accounts_file.exists() else None
@@ -67,9 +67,7 @@ def restore_into_postgres(
         _reserve(stored_set, location)
         try:
             with interruptible("Interrupted."):
-                files = FileRestore(
-                    BackupFolder.of(str(keys_file), None), None, allow_missing_files
-                )
+                files = FileRestore(FilesFolder.of(str(keys_file), None), None, allow_missing_files)
                 _restore_keys(archive, list(contents.counts), files, children)
                 if location is not None:
                     # The check fails if the lock was lost, and another restore may have finished.

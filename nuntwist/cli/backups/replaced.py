@@ -25,12 +25,8 @@ from nuntwist.cli.backups.archive_options import DISCARD
 from nuntwist.cli.backups.archive_transfer import INTERRUPTED, fetch, node_state
 from nuntwist.cli.backups.disk_space import COPIES, excess_of_copies, lack_of_space
 from nuntwist.cli.backups.files import FileBackup
-from nuntwist.cli.backups.files_folder import BackupFolder
-from nuntwist.cli.backups.offline_restore import (
-    give_to_owner_of,
-    private_node,
-    recover_from_interruption,
-)
+from nuntwist.cli.backups.files_folder import FilesFolder
+from nuntwist.cli.backups.local_node import give_to_owner_of
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, CommandInterrupted, interruptible, printable, say
 from nuntwist.errors import NodeError
@@ -179,14 +175,6 @@ def require_space_beside_copy(directory: Path, size: int) -> None:
         raise _refusal(f"beside the copy, the restore {reason}")
 
 
-@contextmanager
-def stopped_node(replaced: Iterable[str]) -> Iterator[RemoteNode]:
-    """Run a private node that has all the data of the data directory, to make a copy of it."""
-    recover_from_interruption(replaced)
-    with private_node([]) as node:
-        yield node
-
-
 def replaced_databases(node: RemoteNode, names: Iterable[str], options: Sequence[str]) -> list[str]:
     """Return those of the named databases that a node has; none if a restore replaces no entry.
 
@@ -248,7 +236,7 @@ def write_copy(node: RemoteNode, names: Sequence[str], archive: str) -> list[str
 
     with (
         writing(archive, force=False) as write,
-        FileBackup(node, BackupFolder.of(archive)) as files,
+        FileBackup(node, FilesFolder.of(archive)) as files,
     ):
         contents = fetch(node, names, take)
         files.copy(contents.references)

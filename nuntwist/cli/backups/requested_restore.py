@@ -20,7 +20,8 @@ from nuntwist.cli.backups import accounts
 from nuntwist.cli.backups.application import ACCOUNTS, MODE, other_bytes, restore_keys
 from nuntwist.cli.backups.archive_files import reading
 from nuntwist.cli.backups.archive_transfer import Contents, time_of_backup, verify
-from nuntwist.cli.backups.offline_restore import check_disk_space, data_directory, restoring_node
+from nuntwist.cli.backups.disk_space import check_disk_space
+from nuntwist.cli.backups.local_node import data_directory, restoring_node, stopped_node
 from nuntwist.cli.backups.replaced import (
     ARCHIVE,
     ReplacedData,
@@ -29,10 +30,9 @@ from nuntwist.cli.backups.replaced import (
     options_to_undo,
     replaced_databases,
     require_space_beside_copy,
-    stopped_node,
     write_copy,
 )
-from nuntwist.cli.backups.restore_check import refuse_used_storage
+from nuntwist.cli.backups.storage_check import refuse_used_storage
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import remark, say
 from nuntwist.errors import NodeError

@@ -10,11 +10,7 @@ from typing import IO, Final
 
 import click
 
-from nuntwist.cli.backups.archive_files import (
-    file_errors,
-    reading,
-    scratch_directory,
-)
+from nuntwist.cli.backups.archive_files import file_errors, reading, scratch_directory
 from nuntwist.cli.backups.archive_options import (
     chosen_mode,
     databases_option,
@@ -23,25 +19,13 @@ from nuntwist.cli.backups.archive_options import (
     force_option,
     merge_option,
 )
-from nuntwist.cli.backups.archive_transfer import (
-    INTERRUPTED,
-    Contents,
-    send,
-    verify,
-)
+from nuntwist.cli.backups.archive_transfer import INTERRUPTED, Contents, send, verify
+from nuntwist.cli.backups.disk_space import check_disk_space
 from nuntwist.cli.backups.files import FileRestore, name_missing
-from nuntwist.cli.backups.files_folder import BackupFolder
-from nuntwist.cli.backups.offline_restore import check_disk_space, data_directory, restoring_node
-from nuntwist.cli.backups.replaced import (
-    ReplacedData,
-    options_to_undo,
-    require_space_beside_copy,
-    stopped_node,
-)
-from nuntwist.cli.classic_client import (
-    RemoteNode,
-    word,
-)
+from nuntwist.cli.backups.files_folder import FilesFolder
+from nuntwist.cli.backups.local_node import data_directory, restoring_node, stopped_node
+from nuntwist.cli.backups.replaced import ReplacedData, options_to_undo, require_space_beside_copy
+from nuntwist.cli.classic_client import RemoteNode, word
 from nuntwist.cli.output import CliError, interruptible, say, shown
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
 from nuntwist.errors import counted
@@ -151,7 +135,7 @@ def restore(
             with_rules=with_rules,
         )
     original = names[0] if new_name else None
-    files = FileRestore(BackupFolder.of(file, folder), original, allow_missing_files)
+    files = FileRestore(FilesFolder.of(file, folder), original, allow_missing_files)
     with reading(file) as archive, ReplacedData() as replaced:
         contents = verify(archive, file, names)
         if check:
@@ -239,7 +223,7 @@ class _Transfer:
         send(node, self.mode, file, held, names, files=self.files, before_change=confirm)
 
 
-def _check_files(references: References, names: list[str], folder: BackupFolder | None) -> None:
+def _check_files(references: References, names: list[str], folder: FilesFolder | None) -> None:
     files = references.used(names)
     if missing := [file for file in files if folder is None or not folder.has_intact(file)]:
         name_missing(missing)

@@ -23,7 +23,7 @@ from nuntwist.cli.backups.archive_files import file_errors
 from nuntwist.cli.backups.archive_options import DISCARD, discard_option
 from nuntwist.cli.backups.archive_transfer import time_of_backup
 from nuntwist.cli.backups.replaced import ReplacedData, keeping
-from nuntwist.cli.backups.restore_check import check_in_subprocess, has_node_started
+from nuntwist.cli.backups.storage_check import check_in_subprocess, has_node_started
 from nuntwist.cli.output import CliError, printable, say
 from nuntwist.cli.python_client import client_errors
 from nuntwist.client.env_file import read_variables

@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from nuntwist.cli.backups.offline_restore import private_node
+from nuntwist.cli.backups.local_node import private_node
 from nuntwist.client import Admin, connect
 from tests.support.documents import ROOT
 from tests.support.processes.command_line import NUN_DB

@@ -53,7 +53,7 @@ def test_the_launcher_uses_the_settings_and_the_real_path_of_the_release(
         ("--force --date 2026-01-01", "accounts", "step has failed", False),
         (
             "--force --date 2026-01-01",
-            "nuntwist.cli.backups.restore_check",
+            "nuntwist.cli.backups.storage_check",
             "is used. To change",
             False,
         ),

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from nuntwist.cli.backups.files_folder import FOLDER_NAME, BackupFolder
+from nuntwist.cli.backups.files_folder import FOLDER_NAME, FilesFolder
 from nuntwist.features.files.stores import FolderStore, NoRoom
 from nuntwist.server.children.record import ChildrenRecord, write_record
 from nuntwist.storage.data_directory import DiskFiles
@@ -298,7 +298,7 @@ def test_a_backup_waits_for_another_one(
     attach(node, "photos/1")
     monkeypatch.setattr("nuntwist.cli.backups.files.RENEW_SECONDS", 0)
     with ExitStack() as other:
-        other.enter_context(BackupFolder(FOLDER_NAME).locked(lambda: None))
+        other.enter_context(FilesFolder(FOLDER_NAME).locked(lambda: None))
         monkeypatch.setattr("time.sleep", lambda _: other.close())
         assert "Waiting for another backup" in run(*A, "backup", "x").err
     assert len(saved()) == 1

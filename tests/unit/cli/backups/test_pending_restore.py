@@ -12,7 +12,7 @@ import pytest
 from nuntwist.accounts.config import PENDING
 from nuntwist.cli.backups import application as backup
 from nuntwist.cli.backups import requested_restore as restore
-from nuntwist.cli.backups import restore_check
+from nuntwist.cli.backups import storage_check
 from nuntwist.cli.backups.archive_transfer import Contents
 from nuntwist.cli.backups.replaced import ARCHIVE
 from nuntwist.cli.output import CliError
@@ -160,6 +160,6 @@ def test_damaged_accounts_are_kept_as_they_are(requested: RestoreRequest, tmp_pa
 def test_a_server_completes_no_restore_that_would_replace_the_snapshots_of_another(
     requested: RestoreRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(restore_check, "time_of_snapshots", Mock(side_effect=CliError("damaged")))
+    monkeypatch.setattr(storage_check, "time_of_snapshots", Mock(side_effect=CliError("damaged")))
     restore.main([])
     assert "Nothing was changed" in (requested.finished / "outcome").read_text()

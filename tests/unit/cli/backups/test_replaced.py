@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from nuntwist.cli.backups import offline_restore, replaced
-from nuntwist.cli.backups.files_folder import BackupFolder
+from nuntwist.cli.backups import disk_space, local_node, replaced
+from nuntwist.cli.backups.files_folder import FilesFolder
 from nuntwist.cli.output import CliError, interruptible
 from nuntwist.features.files.stores import NoRoom
 from nuntwist.testing import MemoryNode
@@ -147,7 +147,7 @@ def test_a_lack_of_space_names_the_earlier_copies(
     is_refused(run(*A, "restore", "--force", "x"), f"{place}/replaced-*")
     monkeypatch.setenv("NUN_DBS_DIR", str(place))
     with pytest.raises(CliError, match=r"/replaced-\*, take"):
-        offline_restore.check_disk_space(1)
+        disk_space.check_disk_space(1)
 
 
 def test_the_printed_command_works_for_a_path_with_special_spaces(
@@ -288,7 +288,7 @@ def test_a_file_that_cannot_be_copied_prevents_a_restore(
         raise NoRoom("no room")
 
     attach(node, "photos/1", b"sunset")
-    monkeypatch.setattr(BackupFolder, "make_room", refuse)
+    monkeypatch.setattr(FilesFolder, "make_room", refuse)
     is_refused(run(*A, "restore", "--force", "x"), "cannot be kept: no room.")
     assert list(place.iterdir()) == []
 
@@ -310,12 +310,11 @@ def test_the_part_of_an_interrupted_restore_is_discarded_before_all_data_is_load
         yield
 
     monkeypatch.setenv("NUN_DBS_DIR", str(tmp_path))
-    for module in (offline_restore, replaced):
-        monkeypatch.setattr(module, "private_node", private_node)
-    with pytest.raises(KeyboardInterrupt), offline_restore.restoring_node(["d"]):
+    monkeypatch.setattr(local_node, "private_node", private_node)
+    with pytest.raises(KeyboardInterrupt), local_node.restoring_node(["d"]):
         raise KeyboardInterrupt
     for _ in range(2):
-        with replaced.stopped_node(["d"]):
+        with local_node.stopped_node(["d"]):
             pass
     assert unloaded == [["d"], ["d"], [], []]
 

@@ -35,7 +35,7 @@ lazy from nuntwist.model.plugin_arguments.storage_setup import StorageSetup
 lazy from nuntwist.plugin_loading import find_plugin
 lazy from nuntwist.storage.snapshots.stores.kinds import S3, make_copy
 
-_PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.backups.restore_check")
+_PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.backups.storage_check")
 _RECIPE: Final = '"Restore a lost volume" in docs/operations/lost-volume.md'
 _CHECKER_ID: Final = 1
 """The node id that a plugin sees. It may store the id, so a repeated check needs the same one."""
@@ -61,7 +61,7 @@ def refuse_used_storage(backup_time: str) -> None:
     :param backup_time: when the backup was made, in ISO 8601 with a time zone.
     :raise NodeError: if it would replace others, or if that cannot be found out.
     """
-    config = make_config({"app": os.curdir}, os.environ)
+    config = node_config()
     if _has_used_its_storage(config):
         return
     _require_package(config)
@@ -88,6 +88,11 @@ def refuse_used_storage(backup_time: str) -> None:
         f"{finding}, which are newer than the backup of {_utc_text(made)}. To keep their writes,"
         f" see {_RECIPE}. To restore the backup anyway, choose a new {setting}."
     )
+
+
+def node_config() -> NodeConfig:
+    """Return the settings of a node that serves an application with this environment."""
+    return make_config({"app": os.curdir}, os.environ)
 
 
 def describe_storage(config: NodeConfig) -> tuple[str, str]:

@@ -1,4 +1,7 @@
-"""Runs the private node of ``nun-db restore --offline`` (:mod:`nuntwist.server.restore_node`)."""
+"""The node on this machine: its data directory, and the private nodes that run in its place.
+
+A private node (:mod:`nuntwist.server.restore_node`) serves only the command that has started it.
+"""
 
 import os
 import secrets
@@ -11,11 +14,11 @@ from typing import Any, Final
 
 from nuntwist.base.flushing import sync_directory
 from nuntwist.cli.app.entrypoint import change_owner
-from nuntwist.cli.backups.disk_space import lack_of_space
 from nuntwist.cli.classic_client import STEP_SECONDS, RemoteNode
 from nuntwist.cli.node_directory import node_directory
 from nuntwist.cli.output import CliError, printable
 from nuntwist.features.backups.validation import is_name
+from nuntwist.storage.data_directory import LOCK_NAME, is_lock_held
 
 UNFINISHED: Final = ".unfinished-restore"
 """The folder in the data directory that exists while a private node may hold a part of a backup."""
@@ -31,17 +34,9 @@ def data_directory(must_exist: bool = True) -> Path:
     return directory
 
 
-def check_disk_space(stored_bytes: int, other_bytes: int = 0) -> int:
-    """Raise CliError unless the data directory has room for a restore beside its current data.
-
-    :param stored_bytes: the size of the entries, which go into both the log and a snapshot.
-    :param other_bytes: the size of everything else that the restore writes.
-    :return: the number of bytes that the restore needs.
-    """
-    size = 2 * stored_bytes + other_bytes
-    if reason := lack_of_space(data_directory(), size):
-        raise CliError(f"The restore {reason}: enlarge the volume. Nothing was changed.")
-    return size
+def is_node_running() -> bool:
+    """Whether a node has locked the :func:`data_directory`."""
+    return is_lock_held(data_directory() / LOCK_NAME)
 
 
 def as_owner_of(directory: Path) -> dict[str, Any]:
@@ -73,12 +68,16 @@ def restoring_node(replaced: Iterable[str]) -> Iterator[RemoteNode]:
     marker.rmdir()
 
 
-def recover_from_interruption(replaced: Iterable[str]) -> None:
-    """Discard the part of a backup that an interrupted restore has left in the data directory.
-    The memory may not hold that part together with the databases that it was to replace."""
+@contextmanager
+def stopped_node(replaced: Iterable[str]) -> Iterator[RemoteNode]:
+    """Run a :func:`private_node` that has all the data of the data directory, to copy that data."""
     if (data_directory() / UNFINISHED).exists():
+        # Discard the part of a backup that an interrupted restore has left. The memory may not hold
+        # that part together with the databases that it was to replace.
         with restoring_node(replaced):
             pass
+    with private_node([]) as node:
+        yield node
 
 
 @contextmanager
