@@ -10,7 +10,6 @@ import os
 import secrets
 import shutil
 import sqlite3
-import tempfile
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -23,7 +22,7 @@ import click
 from nuntwist.accounts.config import DATA_FILES, SECRET_FILE, SQLITE_FILE, PostgresLocation
 from nuntwist.base.flushing import flush_to_disk, sync_directory
 from nuntwist.cli.accounts import store
-from nuntwist.cli.backups.archive_files import file_errors, reading, scratch_directory, writing
+from nuntwist.cli.backups.archive_files import file_errors, reading, temporary_directory, writing
 from nuntwist.cli.output import CliError, printable, remark, say, shown
 from nuntwist.cli.text_input import STANDARD
 from nuntwist.storage.data_directory import make_directory
@@ -97,12 +96,12 @@ def _write_backup(source: Path | PostgresLocation, file: str, force: bool) -> No
             raise _DamagedAccounts(printable(f"{source} has no data of an accounts server."))
     with writing(file, force) as write, ExitStack() as cleanup:
         with file_errors("a temporary file"):
-            temporary = cleanup.enter_context(tempfile.TemporaryDirectory(dir=scratch_directory()))
+            temporary = cleanup.enter_context(temporary_directory())
             if isinstance(source, PostgresLocation):
-                _export(source, Path(temporary))
+                _export(source, temporary)
             else:
-                _copy_files(source, Path(temporary))
-            archive = _pack(Path(temporary))
+                _copy_files(source, temporary)
+            archive = _pack(temporary)
         with archive.open("rb") as packed:
             while chunk := packed.read(_CHUNK_BYTES):
                 write(chunk)
@@ -134,20 +133,20 @@ def _restore_into_directory(file: str, data: Path) -> None:
             sync_directory(str(data.parent))
         if set(os.listdir(data)) - {"lost+found"}:
             raise CliError(printable(f"{data} is not empty: move its data away first."))
-        with tempfile.TemporaryDirectory(dir=data) as temporary:
-            unpack(file, Path(temporary), data.stat())
+        with temporary_directory(data) as temporary:
+            unpack(file, temporary, data.stat())
             for name in DATA_FILES:
-                os.rename(Path(temporary, name), data / name)
+                os.rename(temporary / name, data / name)
         sync_directory(str(data))
         on_failure.pop_all()
 
 
 @contextmanager
-def unpacked(file: str) -> Iterator[Path]:
-    """Yield a temporary directory with the files of a backup, or raise CliError."""
-    with tempfile.TemporaryDirectory(dir=scratch_directory()) as directory:
-        unpack(file, Path(directory), os.stat(directory))
-        yield Path(directory)
+def unpacked(file: str, parent: Path | None = None) -> Iterator[Path]:
+    """Yield a :func:`temporary_directory` with the files of a backup, or raise CliError."""
+    with temporary_directory(parent) as directory:
+        unpack(file, directory, directory.stat())
+        yield directory
 
 
 def import_into(target: PostgresLocation, directory: Path, may_replace: Callable[[], bool]) -> None:

@@ -9,7 +9,6 @@ import fcntl
 import os
 import shutil
 import subprocess
-import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -336,8 +335,9 @@ def _check_accounts(folder: Path, is_running: bool) -> None:
     if (folder / ACCOUNTS).exists():
         if is_running and not accounts_data.is_dir():
             raise CliError("The backup has accounts: first deploy rules that enable them.")
-        with tempfile.TemporaryDirectory(dir=data_directory()) as trial:
-            accounts.unpack(str(folder / ACCOUNTS), Path(trial), os.stat(trial))
+        # A trial finds damage before anything is replaced.
+        with accounts.unpacked(str(folder / ACCOUNTS), parent=data_directory()):
+            pass
     elif (accounts_data / SQLITE_FILE).exists():
         remark("Warning: the backup has no accounts, so the current ones stay.")
 

@@ -41,7 +41,22 @@ _PACKED: Final = re.compile(r"(\.(7z|age|asc|br|bz2|enc|gpg|gz|lz4|pgp|tar|tgz|x
 Write = Callable[[bytes], object]
 
 
-def scratch_directory() -> str:
+def temporary_file() -> IO[bytes]:
+    """Open a file without a name, which is deleted when it is closed."""
+    return tempfile.TemporaryFile(dir=_scratch_directory())
+
+
+@contextlib.contextmanager
+def temporary_directory(parent: Path | None = None) -> Iterator[Path]:
+    """Yield an empty directory, and delete it afterwards.
+
+    :param parent: where to create it, instead of the directory for temporary files.
+    """
+    with tempfile.TemporaryDirectory(dir=parent or _scratch_directory()) as directory:
+        yield Path(directory)
+
+
+def _scratch_directory() -> str:
     """Return the directory for temporary files. A container may be able to write only its volume.
 
     :raise CliError: if there is none.
@@ -98,10 +113,7 @@ def writing(name: str, force: bool, suffix: Callable[[], str] = lambda: "") -> I
         yield write
         suffix()
     elif name.startswith(S3):
-        with (
-            _object(name) as (client, place),
-            tempfile.TemporaryFile(dir=scratch_directory()) as file,
-        ):
+        with _object(name) as (client, place), temporary_file() as file:
             if not force and _exists(client, place):
                 raise CliError(f"{name} already exists: --force replaces it.")
             yield file.write
@@ -149,7 +161,7 @@ def reading(name: str) -> Iterator[IO[bytes]]:
     if name == STANDARD and _is_whole_file(standard_input()):
         yield standard_input()
         return
-    with file_errors("a temporary file"), tempfile.TemporaryFile(dir=scratch_directory()) as file:
+    with file_errors("a temporary file"), temporary_file() as file:
         if name != STANDARD:
             with _object(name) as (client, place):
                 client.download_fileobj(*place, file)

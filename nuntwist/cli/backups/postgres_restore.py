@@ -7,7 +7,6 @@ whatever an earlier one has left.
 """
 
 import os
-import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 from typing import IO, Final
@@ -16,7 +15,7 @@ from nuntwist.accounts.config import PostgresLocation, postgres_location
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.backups import accounts
-from nuntwist.cli.backups.archive_files import file_errors, reading, scratch_directory
+from nuntwist.cli.backups.archive_files import file_errors, reading, temporary_directory
 from nuntwist.cli.backups.archive_transfer import send, verify
 from nuntwist.cli.backups.copy_target import require_unused_storage
 from nuntwist.cli.backups.files import FileRestore
@@ -106,10 +105,10 @@ def _reserve(stored_set: StoredSet, location: PostgresLocation | None) -> None:
 def _restore_keys(
     archive: IO[bytes], names: list[str], files: FileRestore, children: ChildrenRecord
 ) -> None:
-    with tempfile.TemporaryDirectory(dir=scratch_directory()) as directory:
+    with temporary_directory() as directory:
         # With this record, the node has the memory limit of an instance.
-        write_record(DiskFiles(directory), children)
-        with private_node([], engine_cache=Path(directory)) as node:
+        write_record(DiskFiles(str(directory)), children)
+        with private_node([], engine_cache=directory) as node:
             # The memory may not hold both the backup and the data of an earlier run.
             for name in node.databases().keys() - {"$admin"}:
                 node.send(f"drop-db {name}")

@@ -4,13 +4,12 @@ The options and the whole archive are checked before the node is contacted.
 """
 
 import re
-import tempfile
 from dataclasses import dataclass
 from typing import IO, Final
 
 import click
 
-from nuntwist.cli.backups.archive_files import file_errors, reading, scratch_directory
+from nuntwist.cli.backups.archive_files import file_errors, reading, temporary_file
 from nuntwist.cli.backups.archive_options import (
     chosen_mode,
     databases_option,
@@ -202,7 +201,7 @@ class _Transfer:
                 f"The node has no database {shown(min(absent))} to merge into: restore it without"
                 " --missing and --pattern, or choose others with --db."
             )
-        with tempfile.TemporaryFile(dir=scratch_directory()) as file:
+        with temporary_file() as file:
             with interruptible(INTERRUPTED), file_errors("a temporary file"):
                 if patterns and selection.is_empty(head, self.archive):
                     raise CliError(_NO_MATCH)

@@ -11,7 +11,6 @@ import os
 import random
 import subprocess
 import sys
-import tempfile
 from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -21,7 +20,7 @@ from typing import Any, Final
 lazy from twisted.internet.defer import execute
 
 from nuntwist.base.log_entry import ADMIN_ID, NO_EPOCH, stamp_milliseconds
-from nuntwist.cli.backups.archive_files import file_errors, scratch_directory
+from nuntwist.cli.backups.archive_files import file_errors, temporary_directory
 from nuntwist.cli.output import CliError, printable
 from nuntwist.cluster.hard_state import FILE_NAME, HardState, NodeIdentity
 from nuntwist.config import NodeConfig, make_config
@@ -117,8 +116,8 @@ def time_of_snapshots(config: NodeConfig) -> datetime | None:
     else:
         # The plugin may create files in the data directory, which must stay as it is.
         with (
-            tempfile.TemporaryDirectory(dir=scratch_directory()) as directory,
-            open_plugin_storage(replace(config, dbs_dir=directory), _CHECKER_ID) as storage,
+            temporary_directory() as directory,
+            open_plugin_storage(replace(config, dbs_dir=str(directory)), _CHECKER_ID) as storage,
         ):
             headers = list(storage.held.values())
     if all(header.database_id == ADMIN_ID for header in headers):
