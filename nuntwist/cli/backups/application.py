@@ -26,7 +26,7 @@ from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.backups import accounts
 from nuntwist.cli.backups.archive_files import INCOMPLETE, S3, file_errors, reading
-from nuntwist.cli.backups.archive_options import DISCARD, discard_option
+from nuntwist.cli.backups.archive_options import DISCARD, allow_missing_option, discard_option
 from nuntwist.cli.backups.archive_transfer import send, time_of_backup, verify
 from nuntwist.cli.backups.backup import make_backup
 from nuntwist.cli.backups.copy_target import empty_directory, require_unused_target
@@ -133,7 +133,7 @@ def _accounts_to_copy(children: record.ChildrenRecord | None) -> Path | Postgres
 @click.option("--force", "-f", is_flag=True, help="Confirm that the current data is replaced")
 @discard_option
 @click.option("--copy", "is_copy", is_flag=True, help="Make a staging copy, which replaces nothing")
-@click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
+@allow_missing_option
 @click.pass_obj
 def restore_app(
     node: RemoteNode,
@@ -257,9 +257,8 @@ def _restore_into_directory(
 
 
 def _restore_online(node: RemoteNode, folder: Path, names: list[str], flags: list[str]) -> None:
-    with ReplacedData() as replaced:
-        if DISCARD_REPLACED not in flags:
-            replaced.keep(node, names, options_to_undo(MODE))
+    with ReplacedData(is_wanted=DISCARD_REPLACED not in flags) as replaced:
+        replaced.keep(node, names, options_to_undo(MODE))
         restore_keys(node, folder, names, ALLOW_MISSING in flags, replaced.confirm)
 
 

@@ -1,4 +1,4 @@
-"""The options that ``backup``, ``restore``, ``export`` and ``import`` share."""
+"""The options that several of the subcommands share."""
 
 from typing import Final
 
@@ -8,6 +8,7 @@ from nuntwist.cli.backups.files_folder import FOLDER_NAME
 from nuntwist.cli.classic_client import word
 
 DISCARD: Final = "--discard-replaced"
+ALLOW_MISSING_FILES: Final = "--allow-missing-files"
 
 
 def _names(_: click.Context, option: click.Parameter, names: tuple[str, ...]) -> list[str]:
@@ -34,6 +35,9 @@ merge_option = click.option(
 )
 discard_option = click.option(
     DISCARD, "discard", is_flag=True, help="Keep no copy of the data that is replaced"
+)
+allow_missing_option = click.option(
+    ALLOW_MISSING_FILES, is_flag=True, help="Restore keys whose files are lost"
 )
 replace_option = click.option("--force", "-f", is_flag=True, help="Overwrite an existing file")
 folder_option = click.option(

@@ -17,7 +17,7 @@ from nuntwist.cli.backups.archive_transfer import INTERRUPTED, fetch, print_summ
 from nuntwist.cli.backups.files import FileBackup, name_missing
 from nuntwist.cli.backups.files_folder import FOLDER_NAME, FilesFolder
 from nuntwist.cli.backups.local_node import is_node_running, stopped_node
-from nuntwist.cli.backups.replaced import ReplacedData, bucket_of, options_to_undo, write_copy
+from nuntwist.cli.backups.replaced import ReplacedData, write_copy
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, complain, interruptible, remark, say, shown
 from nuntwist.cli.text_input import STANDARD
@@ -70,8 +70,7 @@ def _keep_server_data(node: RemoteNode, file: str) -> None:
         ReplacedData() as replaced,
     ):
         write_copy(source, [], file)
-        if bucket := bucket_of(source):
-            replaced.keep_in(bucket, source, [], options_to_undo("force"))
+        replaced.keep_in_bucket(source, [], "force")
 
 
 def make_backup(

@@ -240,15 +240,15 @@ def _restore(
         created, 0, f"nun-db {__version__}", tuple(database for database, _ in databases)
     )
     pieces = archive_of(head, [prepared(database.name, entries) for database, entries in databases])
-    with tempfile.TemporaryFile() as file, ReplacedData() as replaced:
+    is_copy_wanted = mode == "force" and not discard
+    with tempfile.TemporaryFile() as file, ReplacedData(is_wanted=is_copy_wanted) as replaced:
         with file_errors("a temporary file"):
             file.writelines(pieces)
             file.seek(0)
         if mode == "force" and not has_rules:
             mode = "force-keep-rules"
         held = [database.name.decode() for database in head.databases]
-        if mode.startswith("force") and not discard:
-            replaced.keep(node, held, options_to_undo(mode))
+        replaced.keep(node, held, options_to_undo(mode))
         keys = None if conversion is None else conversion.keys
         send(node, mode, file, held=held, keys=keys, before_change=replaced.confirm)
 

@@ -21,12 +21,12 @@ import click
 from nuntwist.base.flushing import sync_directory
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.cli.backups.archive_files import S3, exists, remove_prefix, writing
-from nuntwist.cli.backups.archive_options import DISCARD
+from nuntwist.cli.backups.archive_options import ALLOW_MISSING_FILES, DISCARD
 from nuntwist.cli.backups.archive_transfer import INTERRUPTED, fetch, node_state
 from nuntwist.cli.backups.disk_space import COPIES, excess_of_copies, lack_of_space
 from nuntwist.cli.backups.files import FileBackup
 from nuntwist.cli.backups.files_folder import FilesFolder
-from nuntwist.cli.backups.local_node import give_to_owner_of
+from nuntwist.cli.backups.local_node import data_directory, give_to_owner_of, stopped_node
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, CommandInterrupted, interruptible, printable, say
 from nuntwist.errors import NodeError
@@ -45,11 +45,13 @@ class ReplacedData:
     At the end, it prints how to get the data back. If the restore has failed before
     :meth:`confirm`, nothing was replaced, and it removes the copies instead.
 
+    :ivar is_wanted: whether :meth:`keep` makes a copy.
     :ivar instructions: the lines that it prints.
     :ivar is_confirmed: whether any data may have been replaced.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_wanted: bool = True) -> None:
+        self.is_wanted = is_wanted
         self.instructions: list[str] = []
         self._folders: list[str] = []
         self.is_confirmed = False
@@ -78,7 +80,7 @@ class ReplacedData:
 
         :param options: those with which ``restore`` brings back all that is replaced.
         """
-        existing = replaced_databases(node, names, options)
+        existing = replaced_databases(node, names, options) if self.is_wanted else []
         if not existing:
             return
         place = bucket_of(node)
@@ -86,15 +88,20 @@ class ReplacedData:
             place = _local_place()
             with keeping():
                 require_volume(place, "the copy", os.environ)
-        self.keep_in(place, node, existing, options)
+        self._keep_in(place, node, existing, options)
 
-    def keep_in(
-        self, place: str, node: RemoteNode, names: Sequence[str], options: Sequence[str]
-    ) -> None:
-        """Keep databases in a new folder of a directory or an S3 prefix, or raise CliError.
+    def keep_in_bucket(self, node: RemoteNode, names: Sequence[str], mode: str) -> None:
+        """Keep databases in the node's bucket if it has one, or raise CliError.
 
         :param names: databases that exist; empty for all.
+        :param mode: that of the restore which replaces them.
         """
+        if bucket := bucket_of(node):
+            self._keep_in(bucket, node, names, options_to_undo(mode))
+
+    def _keep_in(
+        self, place: str, node: RemoteNode, names: Sequence[str], options: Sequence[str]
+    ) -> None:
         with keeping():
             folder = self.new_folder(place)
             archive = f"{folder}/{ARCHIVE}"
@@ -169,9 +176,13 @@ def _refusal(reason: str) -> CliError:
     )
 
 
-def require_space_beside_copy(directory: Path, size: int) -> None:
-    """Refuse a restore whose ``size`` bytes have fitted into a directory only without the copy."""
-    if reason := lack_of_space(directory, size, has_own_copy=True):
+@contextmanager
+def node_to_copy(replaced: Iterable[str], size: int) -> Iterator[RemoteNode]:
+    """Run the :func:`stopped_node` for a copy. Afterwards, refuse a restore whose ``size`` bytes
+    have fitted into the data directory only without that copy."""
+    with stopped_node(replaced) as node:
+        yield node
+    if reason := lack_of_space(data_directory(), size, has_own_copy=True):
         raise _refusal(f"beside the copy, the restore {reason}")
 
 
@@ -242,7 +253,7 @@ def write_copy(node: RemoteNode, names: Sequence[str], archive: str) -> list[str
         files.copy(contents.references)
         if files.failure:
             raise CliError(files.failure)
-    return ["--allow-missing-files"] if files.missing else []
+    return [ALLOW_MISSING_FILES] if files.missing else []
 
 
 def bucket_of(node: RemoteNode) -> str | None:

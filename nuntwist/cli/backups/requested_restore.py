@@ -21,15 +21,14 @@ from nuntwist.cli.backups.application import ACCOUNTS, MODE, other_bytes, restor
 from nuntwist.cli.backups.archive_files import reading
 from nuntwist.cli.backups.archive_transfer import Contents, time_of_backup, verify
 from nuntwist.cli.backups.disk_space import check_disk_space
-from nuntwist.cli.backups.local_node import data_directory, restoring_node, stopped_node
+from nuntwist.cli.backups.local_node import data_directory, restoring_node
 from nuntwist.cli.backups.replaced import (
     ARCHIVE,
     ReplacedData,
-    bucket_of,
     keeping,
+    node_to_copy,
     options_to_undo,
     replaced_databases,
-    require_space_beside_copy,
     write_copy,
 )
 from nuntwist.cli.backups.storage_check import refuse_used_storage
@@ -93,9 +92,8 @@ def _keep_once(request: RestoreRequest, contents: Contents, replaced: ReplacedDa
         replaced.confirm()
         return
     size = check_disk_space(contents.stored_bytes.total(), other_bytes(folder))
-    with stopped_node(contents.counts) as node:
+    with node_to_copy(contents.counts, size) as node:
         _keep(node, list(contents.counts), (folder / ACCOUNTS).exists(), replaced)
-    require_space_beside_copy(data_directory(), size)
     replace_durably(DiskFiles(str(folder)), KEPT, "\n".join(replaced.instructions).encode())
 
 
@@ -117,8 +115,8 @@ def _keep(
         options = write_copy(node, existing or ["$admin"], str(folder / ARCHIVE))
         replaced.add_instructions(str(folder), ["restore-app", "--force", *options, str(folder)])
     # What was in a bucket must still outlast the volume. The accounts never were.
-    if existing and (bucket := bucket_of(node)):
-        replaced.keep_in(bucket, node, existing, options_to_undo(MODE))
+    if existing:
+        replaced.keep_in_bucket(node, existing, MODE)
 
 
 def _replace(

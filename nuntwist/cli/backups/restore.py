@@ -11,6 +11,7 @@ import click
 
 from nuntwist.cli.backups.archive_files import file_errors, reading, temporary_file
 from nuntwist.cli.backups.archive_options import (
+    allow_missing_option,
     chosen_mode,
     databases_option,
     discard_option,
@@ -22,8 +23,8 @@ from nuntwist.cli.backups.archive_transfer import INTERRUPTED, Contents, send, v
 from nuntwist.cli.backups.disk_space import check_disk_space
 from nuntwist.cli.backups.files import FileRestore, name_missing
 from nuntwist.cli.backups.files_folder import FilesFolder
-from nuntwist.cli.backups.local_node import data_directory, restoring_node, stopped_node
-from nuntwist.cli.backups.replaced import ReplacedData, options_to_undo, require_space_beside_copy
+from nuntwist.cli.backups.local_node import restoring_node
+from nuntwist.cli.backups.replaced import ReplacedData, node_to_copy, options_to_undo
 from nuntwist.cli.classic_client import RemoteNode, word
 from nuntwist.cli.output import CliError, interruptible, say, shown
 from nuntwist.cli.usage import OF_A_NODE, refuse_unused
@@ -83,7 +84,7 @@ def _patterns(_: click.Context, option: click.Parameter, patterns: tuple[str, ..
 )
 @click.option("--with-rules", is_flag=True, help="With --force or --merge: also the rules")
 @folder_option
-@click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
+@allow_missing_option
 @click.option("--offline", is_flag=True, help="With --force: into the stopped node in NUN_DBS_DIR")
 @click.option("--check", is_flag=True, help="Only verify the file and list its contents")
 @click.argument("file")
@@ -135,13 +136,14 @@ def restore(
         )
     original = names[0] if new_name else None
     files = FileRestore(FilesFolder.of(file, folder), original, allow_missing_files)
-    with reading(file) as archive, ReplacedData() as replaced:
+    is_copy_wanted = not discard and mode not in ("new", "missing")
+    with reading(file) as archive, ReplacedData(is_wanted=is_copy_wanted) as replaced:
         contents = verify(archive, file, names)
         if check:
             _check_files(contents.references, names, files.folder)
             _describe(contents)
             return
-        transfer = _Transfer(archive, contents, names, mode, files, replaced, discard)
+        transfer = _Transfer(archive, contents, names, mode, files, replaced)
         if offline:
             transfer.into_stopped_node()
         elif new_name or patterns or missing:
@@ -155,7 +157,6 @@ class _Transfer:
     """Sends a verified archive to a node, after it has kept what that replaces.
 
     :ivar names: the databases to restore; empty for all.
-    :ivar discard: whether to keep nothing.
     """
 
     archive: IO[bytes]
@@ -164,7 +165,6 @@ class _Transfer:
     mode: str
     files: FileRestore
     replaced: ReplacedData
-    discard: bool
 
     @property
     def _restored(self) -> list[str]:
@@ -172,16 +172,16 @@ class _Transfer:
 
     def send_all(self, node: RemoteNode) -> None:
         """Restore whole databases into a running node."""
-        self._keep(node, self._restored, options_to_undo(self.mode))
+        self.replaced.keep(node, self._restored, options_to_undo(self.mode))
         self._send(node, self.archive, self._restored, self.names)
 
     def into_stopped_node(self) -> None:
         """Restore whole databases into the data directory."""
         size = check_disk_space(sum(self.contents.stored_bytes[name] for name in self._restored))
-        if not self.discard:
-            with stopped_node(self._restored) as node:
-                self._keep(node, self._restored, [*options_to_undo(self.mode), "--offline"])
-            require_space_beside_copy(data_directory(), size)
+        if self.replaced.is_wanted:
+            with node_to_copy(self._restored, size) as node:
+                options = [*options_to_undo(self.mode), "--offline"]
+                self.replaced.keep(node, self._restored, options)
         with restoring_node(self._restored) as node:
             self._send(node, self.archive, self._restored, self.names)
 
@@ -207,15 +207,11 @@ class _Transfer:
                     raise CliError(_NO_MATCH)
                 file.writelines(selection.archive(head, self.archive))
                 file.seek(0)
-            self._keep(node, names, options_to_undo(self.mode, patterns))
+            self.replaced.keep(node, names, options_to_undo(self.mode, patterns))
             self._send(node, file, names, [])
         if new_name is not None:
             name = shown(new_name)
             say(f"Only the admin can open {name}: it has no token, users, rules or links.")
-
-    def _keep(self, node: RemoteNode, names: list[str], options: list[str]) -> None:
-        if not self.discard and self.mode not in ("new", "missing"):
-            self.replaced.keep(node, names, options)
 
     def _send(self, node: RemoteNode, file: IO[bytes], held: list[str], names: list[str]) -> None:
         confirm = self.replaced.confirm

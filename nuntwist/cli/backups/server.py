@@ -20,7 +20,12 @@ from nuntwist.accounts.config import SQLITE_FILE
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.backups.accounts import SAME_SECRET, keep_accounts
 from nuntwist.cli.backups.archive_files import file_errors
-from nuntwist.cli.backups.archive_options import DISCARD, discard_option
+from nuntwist.cli.backups.archive_options import (
+    ALLOW_MISSING_FILES,
+    DISCARD,
+    allow_missing_option,
+    discard_option,
+)
 from nuntwist.cli.backups.archive_transfer import time_of_backup
 from nuntwist.cli.backups.replaced import ReplacedData, keeping
 from nuntwist.cli.backups.storage_check import check_in_subprocess, has_node_started
@@ -72,7 +77,7 @@ def _assignment(text: str) -> tuple[str, str]:
 )
 @click.option("--force", is_flag=True, help="Replace the settings and the data of this server")
 @discard_option
-@click.option("--allow-missing-files", is_flag=True, help="Restore keys whose files are lost")
+@allow_missing_option
 @click.option(
     "--set",
     "assignments",
@@ -119,7 +124,7 @@ def restore_server(
             _unpack_accounts(accounts, Path(trial))
     options = ["--force", "--with-credentials", "--with-rules"]
     if allow_missing_files:
-        options.append("--allow-missing-files")
+        options.append(ALLOW_MISSING_FILES)
     else:
         _run(*_NUN_DB, "restore", "--check", data)
     # Create the node's user first, because the check runs as it, and tar looks up owners by name.
@@ -209,7 +214,7 @@ def _copy_data(archive: Path) -> list[str]:
     try:
         _run(*_NUN_DB, "restore", "--check", archive, capture=True)
     except CliError:
-        return ["--allow-missing-files"]
+        return [ALLOW_MISSING_FILES]
     return []
 
 

@@ -46,8 +46,8 @@ def requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RestoreRequest
     monkeypatch.setattr(restore, "replaced_databases", lambda *_: ["app"])
     monkeypatch.setattr(restore, "write_copy", lambda *_: [])
     script_attempts(monkeypatch, "succeeds")
-    for name in ("stopped_node", "restoring_node"):
-        monkeypatch.setattr(restore, name, nullcontext)
+    monkeypatch.setattr("nuntwist.cli.backups.replaced.stopped_node", nullcontext)
+    monkeypatch.setattr(restore, "restoring_node", nullcontext)
     request = RestoreRequest(tmp_path)
     request.pending.mkdir(parents=True)
     (request.pending / ARCHIVE).touch()
