@@ -12,10 +12,11 @@ The subcommands, in reading order:
 
 They share these modules:
 
-- ``archive_options``: the options that select databases.
+- ``archive_options``: their common options.
 - ``archive_transfer``: moves an archive (the backup format) from or to a node.
 - ``archive_files``: opens the file or the S3 object of an archive.
 - ``files``: copies the uploaded files of an archive, to and from a ``files_folder``.
+- ``app_backup``: the folder that ``backup-app`` writes.
 - ``replaced``: keeps a copy of the data that a restore replaces.
 - ``disk_space``: decides whether that copy and the restored data fit on the disk.
 - ``local_node``: finds the node on this machine, and runs a private one while that is stopped.

@@ -1,7 +1,6 @@
 """``nun-db backup-app`` and ``restore-app``: the keys, files and accounts of ``nun-db serve``.
 
-Both run beside the server, with its environment. The folder of a backup has an ordinary archive
-with its files, and an ordinary backup of the accounts. A restore links the backup into the data
+Both run beside the server, with its environment. A restore links the backup into the data
 directory, where the server finds it (:mod:`nuntwist.programs.serve.restore_request`).
 """
 
@@ -10,14 +9,13 @@ import os
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
-from zipfile import BadZipFile, ZipFile
 
 import click
+from click.core import ParameterSource
 
 from nuntwist.accounts.config import SQLITE_FILE, PostgresLocation, postgres_location
 from nuntwist.base.addresses import is_postgresql
@@ -25,27 +23,24 @@ from nuntwist.base.flushing import flush_to_disk, sync_directory
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.backups import accounts
-from nuntwist.cli.backups.archive_files import INCOMPLETE, S3, file_errors, reading
+from nuntwist.cli.backups.app_backup import MODE, AppBackup
+from nuntwist.cli.backups.archive_files import INCOMPLETE, S3, file_errors
 from nuntwist.cli.backups.archive_options import DISCARD, allow_missing_option, discard_option
-from nuntwist.cli.backups.archive_transfer import send, time_of_backup, verify
+from nuntwist.cli.backups.archive_transfer import time_of_backup
 from nuntwist.cli.backups.backup import make_backup
 from nuntwist.cli.backups.copy_target import empty_directory, require_unused_target
-from nuntwist.cli.backups.disk_space import check_disk_space
-from nuntwist.cli.backups.files import FileRestore
-from nuntwist.cli.backups.files_folder import FOLDER_NAME, FilesFolder
 from nuntwist.cli.backups.local_node import (
     as_owner_of,
     data_directory,
     give_to_owner_of,
     is_node_running,
 )
-from nuntwist.cli.backups.replaced import ARCHIVE, ReplacedData, options_to_undo
+from nuntwist.cli.backups.replaced import ReplacedData, options_to_undo
 from nuntwist.cli.backups.storage_check import check_in_subprocess, has_node_started
 from nuntwist.cli.classic_client import RemoteNode
 from nuntwist.cli.output import CliError, interruptible, printable, remark, say
 from nuntwist.cli.text_input import STANDARD
 from nuntwist.errors import NodeError
-from nuntwist.features.backups.references import References
 from nuntwist.programs.serve.restore_request import (
     ALLOW_MISSING,
     DISCARD_REPLACED,
@@ -61,8 +56,6 @@ from nuntwist.settings import DATA_FOLDER
 from nuntwist.storage.data_directory import LOCK_NAME, DiskFiles, is_lock_held, make_directory
 lazy from nuntwist.cli.backups.postgres_restore import restore_into_postgres
 
-ACCOUNTS: Final = "accounts.zip"
-MODE: Final = "force-keep-rules"
 RESTART_SECONDS: Final = 3600.0
 """How long a restore waits for ``nun-db serve`` to be ready again."""
 POLL_SECONDS: Final = 0.2
@@ -88,6 +81,7 @@ def backup_app(node: RemoteNode, folder: Path) -> None:
     new one is complete. Keep it secret: whoever has it can sign in as any user.
     """
     _yield_memory_to_node()
+    backup = AppBackup(folder)
     default_app_data = data_directory() / DATA_FOLDER
     app_data = Path(os.environ.get("NUN_APP_DATA") or default_app_data)
     children = record.read_record(DiskFiles(str(data_directory())))
@@ -98,21 +92,20 @@ def backup_app(node: RemoteNode, folder: Path) -> None:
 
     def copy_accounts(is_complete: bool) -> None:
         # This follows the keys, so that each user whom a key names has an account.
-        target = folder / ACCOUNTS
-        incomplete = folder / (ACCOUNTS + INCOMPLETE)
+        incomplete = Path(f"{backup.accounts}{INCOMPLETE}")
         if children is not None:
             # This comes first, so that a restore notices if the accounts could not be copied.
-            record.write_record(DiskFiles(str(folder)), children)
+            backup.write_children(children)
         source = _accounts_to_copy(children)
         if source is None:
             return
-        if is_complete or not target.exists():
-            accounts.copy_accounts(source, str(target), force=True)
+        if is_complete or not backup.accounts.exists():
+            accounts.copy_accounts(source, str(backup.accounts), force=True)
             incomplete.unlink(missing_ok=True)
         else:
             accounts.copy_accounts(source, str(incomplete), force=True)
 
-    make_backup(_served(node), str(folder / ARCHIVE), force=True, last_step=copy_accounts)
+    make_backup(_served(node), backup.archive, force=True, last_step=copy_accounts)
 
 
 def _accounts_to_copy(children: record.ChildrenRecord | None) -> Path | PostgresLocation | None:
@@ -161,8 +154,8 @@ def restore_app(
     The command then creates NUN_DBS_DIR, and refuses a target that has data or accounts.
     """
     _yield_memory_to_node()
-    source = click.get_current_context().find_root().get_parameter_source("host")
-    is_named = source is click.core.ParameterSource.COMMANDLINE
+    backup = AppBackup(folder)
+    is_named = _source_of_host() is ParameterSource.COMMANDLINE
     if is_copy and (force or is_named):
         option = "--force" if force else "--host"
         raise CliError(f"With --copy, this needs an unused target: leave out {option}.")
@@ -173,20 +166,20 @@ def restore_app(
         if is_named:
             raise CliError("With NUN_OPLOG, this restores into PostgreSQL: leave out --host.")
         require_postgres_extra()
-        restore_into_postgres(folder / ARCHIVE, folder / ACCOUNTS, allow_missing_files, is_copy)
+        restore_into_postgres(backup, allow_missing_files, is_copy)
         return
     flags = [ALLOW_MISSING] if allow_missing_files else []
     if discard or is_copy:
         flags.append(DISCARD_REPLACED)
     if is_copy:
-        _restore_copy(node, folder, [*flags, NEW_SECRET])
+        _restore_copy(node, backup, [*flags, NEW_SECRET])
         return
     if not is_named:
-        _check_storage(folder)
+        _check_storage(backup)
     if not force:
         raise CliError(f"{_what_is_replaced(is_named)} For a staging copy, add --copy instead.")
-    _restore_into_directory(node, folder, flags, is_named)
-    if (folder / ACCOUNTS).exists():
+    _restore_into_directory(node, backup, flags, is_named)
+    if backup.accounts.exists():
         say(accounts.SAME_SECRET)
 
 
@@ -199,22 +192,22 @@ def _what_is_replaced(is_named: bool) -> str:
     return "The volume is new, and there are no snapshots. To restore the backup, add --force."
 
 
-def _check_storage(folder: Path) -> None:
+def _check_storage(backup: AppBackup) -> None:
     """Refuse a restore that would replace the snapshots of another data directory."""
     data = data_directory()
     with file_errors(str(data)):
         # A running node has taken over its storage already.
         if not is_node_running():
-            check_in_subprocess(time_of_backup(str(folder / ARCHIVE)), **as_owner_of(data))
+            check_in_subprocess(time_of_backup(backup.archive), **as_owner_of(data))
 
 
-def _restore_copy(node: RemoteNode, folder: Path, flags: list[str]) -> None:
+def _restore_copy(node: RemoteNode, backup: AppBackup, flags: list[str]) -> None:
     data = data_directory(must_exist=False)
     with file_errors(str(data)):
         require_unused_target(data)
         make_directory(data)
     try:
-        _restore_into_directory(node, folder, flags, is_named=False)
+        _restore_into_directory(node, backup, flags, is_named=False)
     except NodeError:
         # Otherwise the next attempt would be refused. A pending restore is completed by the server.
         if not RestoreRequest(data).pending.exists() and not is_node_running():
@@ -224,7 +217,7 @@ def _restore_copy(node: RemoteNode, folder: Path, flags: list[str]) -> None:
 
 
 def _restore_into_directory(
-    node: RemoteNode, folder: Path, flags: list[str], is_named: bool
+    node: RemoteNode, backup: AppBackup, flags: list[str], is_named: bool
 ) -> None:
     """Restore a backup into the data directory, whether or not its server runs.
 
@@ -233,17 +226,20 @@ def _restore_into_directory(
     """
     data = data_directory()
     request = RestoreRequest(data)
-    with reading(str(folder / ARCHIVE)) as archive:
-        contents = verify(archive, str(folder / ARCHIVE), [])
+    contents = backup.verify()
     with file_errors(str(data)), ExitStack() as cleanup:
-        check_disk_space(contents.stored_bytes.total(), other_bytes(folder))
+        backup.check_disk_space(contents)
         is_running = is_node_running()
-        _check_accounts(folder, is_running)
+        _check_accounts(backup, is_running)
         if (is_running or is_named) and not request.root.is_dir():
             # Only nun-db serve can restart its node, so any other node restores online.
-            if (folder / ACCOUNTS).exists():
+            if backup.accounts.exists():
                 raise CliError("The backup has accounts, but nun-db serve does not run this node.")
-            _restore_online(_served(node), folder, list(contents.counts), flags)
+            node = _served(node)
+            names = list(contents.counts)
+            with ReplacedData(is_wanted=DISCARD_REPLACED not in flags) as replaced:
+                replaced.keep(node, names, options_to_undo(MODE))
+                backup.restore_keys(node, names, ALLOW_MISSING in flags, replaced.confirm)
             return
         request.root.mkdir(mode=0o700, exist_ok=True)
         lock_path = request.root / LOCK_NAME
@@ -252,33 +248,8 @@ def _restore_into_directory(
             raise CliError("Another restore is running: wait until it has ended.")
         fcntl.flock(cleanup.enter_context(lock_path.open("ab")), fcntl.LOCK_EX)
         cleanup.callback(shutil.rmtree, request.preparing, ignore_errors=True)
-        _prepare(request, folder, flags)
+        _prepare(request, backup, flags)
         _submit(request, is_running)
-
-
-def _restore_online(node: RemoteNode, folder: Path, names: list[str], flags: list[str]) -> None:
-    with ReplacedData(is_wanted=DISCARD_REPLACED not in flags) as replaced:
-        replaced.keep(node, names, options_to_undo(MODE))
-        restore_keys(node, folder, names, ALLOW_MISSING in flags, replaced.confirm)
-
-
-def restore_keys(
-    node: RemoteNode,
-    folder: Path,
-    names: list[str],
-    allow_missing_files: bool,
-    before_commit: Callable[[], None],
-) -> None:
-    """Restore the keys and files of a backup, or raise NodeError.
-
-    :param names: the databases of the backup.
-    :param before_commit: called just before the keys are replaced.
-    """
-    path = str(folder / ARCHIVE)
-    files = FileRestore(FilesFolder.of(path, None), None, allow_missing_files)
-    _link_files(folder)
-    with reading(path) as archive:
-        send(node, MODE, archive, names, files=files, before_change=before_commit)
 
 
 def _yield_memory_to_node() -> None:
@@ -289,63 +260,37 @@ def _yield_memory_to_node() -> None:
 
 def _served(node: RemoteNode) -> RemoteNode:
     """Return the node on ``$PORT``, unless the user has named another one."""
-    source = click.get_current_context().find_root().get_parameter_source("host")
+    source = _source_of_host()
     # The NUN_URL of an instance names the load balancer, which may be unreachable from here.
     is_in_instance = bool(os.environ.get("NUN_OPLOG")) and is_lock_held(data_directory())
-    if is_in_instance and source is click.core.ParameterSource.ENVIRONMENT:
+    if is_in_instance and source is ParameterSource.ENVIRONMENT:
         return replace(node, host=f"http://127.0.0.1:{os.environ.get('PORT') or 3013}")
-    if source is click.core.ParameterSource.DEFAULT and os.environ.get("PORT"):
+    if source is ParameterSource.DEFAULT and os.environ.get("PORT"):
         return replace(node, host=f"http://127.0.0.1:{os.environ['PORT']}")
     return node
 
 
-def _link_files(folder: Path) -> None:
-    """Give the node hard links to the files of a staged backup, so that they need no space."""
-    files = FilesFolder(str(folder / FOLDER_NAME))
-    if files.node_store is None:
-        return
-    with reading(str(folder / ARCHIVE)) as archive:
-        references = References.of(archive)
-    try:
-        for file in references.used():
-            files.link_to_node(file)
-    finally:
-        give_to_owner_of(data_directory(), Path(files.node_store.location))
+def _source_of_host() -> ParameterSource | None:
+    return click.get_current_context().find_root().get_parameter_source("host")
 
 
-def _files_of(folder: Path) -> list[Path]:
-    paths = [folder / name for name in (ARCHIVE, ACCOUNTS, record.FILE_NAME)]
-    paths += (folder / FOLDER_NAME).rglob("*")
-    return [path for path in paths if path.is_file()]
-
-
-def other_bytes(folder: Path) -> int:
-    """Return the disk space for the accounts, and for the files that cannot be linked."""
-    device = data_directory().stat().st_dev
-    size = sum(file.st_size for file in map(Path.stat, _files_of(folder)) if file.st_dev != device)
-    # Damage is reported when the accounts are unpacked.
-    with suppress(OSError, BadZipFile), ZipFile(folder / ACCOUNTS) as packed:
-        size += sum(entry.file_size for entry in packed.infolist())
-    return size
-
-
-def _check_accounts(folder: Path, is_running: bool) -> None:
+def _check_accounts(backup: AppBackup, is_running: bool) -> None:
     accounts_data = store.served_directory()
-    if (folder / ACCOUNTS).exists():
+    if backup.accounts.exists():
         if is_running and not accounts_data.is_dir():
             raise CliError("The backup has accounts: first deploy rules that enable them.")
         # A trial finds damage before anything is replaced.
-        with accounts.unpacked(str(folder / ACCOUNTS), parent=data_directory()):
+        with accounts.unpacked(str(backup.accounts), parent=data_directory()):
             pass
     elif (accounts_data / SQLITE_FILE).exists():
         remark("Warning: the backup has no accounts, so the current ones stay.")
 
 
-def _prepare(request: RestoreRequest, folder: Path, flags: list[str]) -> None:
+def _prepare(request: RestoreRequest, backup: AppBackup, flags: list[str]) -> None:
     """Give the server its own durable copy of a backup, as hard links where that is possible."""
     shutil.rmtree(request.preparing, ignore_errors=True)
-    for source in _files_of(folder):
-        target = request.preparing / source.relative_to(folder)
+    for source in backup.paths():
+        target = request.preparing / source.relative_to(backup.folder)
         target.parent.mkdir(parents=True, exist_ok=True)
         if not source.is_symlink():
             with suppress(OSError):

@@ -8,13 +8,13 @@ whatever an earlier one has left.
 
 import os
 from contextlib import ExitStack
-from pathlib import Path
 from typing import IO, Final
 
 from nuntwist.accounts.config import PostgresLocation, postgres_location
 from nuntwist.cli.accounts import store
 from nuntwist.cli.accounts.extra import require_extra
 from nuntwist.cli.backups import accounts
+from nuntwist.cli.backups.app_backup import ACCOUNTS, AppBackup
 from nuntwist.cli.backups.archive_files import file_errors, reading, temporary_directory
 from nuntwist.cli.backups.archive_transfer import send, verify
 from nuntwist.cli.backups.copy_target import require_unused_storage
@@ -26,7 +26,7 @@ from nuntwist.cli.output import CliError, interruptible, say
 from nuntwist.errors import NodeError
 from nuntwist.model.access.rule_compatibility import NEEDS_BUCKET
 from nuntwist.programs.serve.stored_set import StoredSet
-from nuntwist.server.children.record import FILE_NAME, ChildrenRecord, read_record, write_record
+from nuntwist.server.children.record import FILE_NAME, ChildrenRecord, write_record
 from nuntwist.storage.data_directory import DiskFiles
 
 _USE_OTHER_NAME: Final = (
@@ -36,37 +36,36 @@ _UNFINISHED: Final = "No instance serves this replica set until you have repeate
 
 
 def restore_into_postgres(
-    keys_file: Path, accounts_file: Path, allow_missing_files: bool, is_copy: bool = False
+    backup: AppBackup, allow_missing_files: bool, is_copy: bool = False
 ) -> None:
-    """Restore the two files of a backup, of which the second may be missing; or raise NodeError.
+    """Restore the keys, files and accounts of a backup, or raise NodeError.
 
     :param is_copy: whether the accounts get a new secret.
     """
     config = node_config()
     if is_copy:
         require_unused_storage()
-    location = _accounts_location() if accounts_file.exists() else None
+    location = _accounts_location() if backup.accounts.exists() else None
     with file_errors("a temporary file"), ExitStack() as cleanup:
-        archive = cleanup.enter_context(reading(str(keys_file)))
-        contents = verify(archive, str(keys_file), [])
+        archive = cleanup.enter_context(reading(backup.archive))
+        contents = verify(archive, backup.archive, [])
         if contents.references.used() and not config.files.startswith("s3://"):
             raise CliError(f"The backup has uploaded files, and {NEEDS_BUCKET}.")
-        children = read_record(DiskFiles(str(keys_file.parent)))
-        children = children or ChildrenRecord(accounts=location is not None)
+        children = backup.read_children()
         if children.accounts and location is None:
             raise CliError(
-                f"The application has accounts, but the backup lacks {accounts_file.name}: copy it"
-                f" from another backup. To restore without accounts, delete {FILE_NAME}."
+                f"The application has accounts, but the backup lacks {ACCOUNTS}: copy it from"
+                f" another backup. To restore without accounts, delete {FILE_NAME}."
             )
         if location is not None:
-            unpacked = cleanup.enter_context(accounts.unpacked(str(accounts_file)))
+            unpacked = cleanup.enter_context(accounts.unpacked(str(backup.accounts)))
             if is_copy:
                 accounts.replace_secret(unpacked)
         stored_set = cleanup.enter_context(StoredSet(config.oplog_url, config.set_name))
         _reserve(stored_set, location)
         try:
             with interruptible("Interrupted."):
-                files = FileRestore(FilesFolder.of(str(keys_file), None), None, allow_missing_files)
+                files = FileRestore(FilesFolder.of(backup.archive), None, allow_missing_files)
                 _restore_keys(archive, list(contents.counts), files, children)
                 if location is not None:
                     # The check fails if the lock was lost, and another restore may have finished.

@@ -17,13 +17,10 @@ from nuntwist.accounts.config import PENDING, SQLITE_FILE
 from nuntwist.base.flushing import sync_directory
 from nuntwist.cli.accounts.store import served_directory
 from nuntwist.cli.backups import accounts
-from nuntwist.cli.backups.application import ACCOUNTS, MODE, other_bytes, restore_keys
-from nuntwist.cli.backups.archive_files import reading
-from nuntwist.cli.backups.archive_transfer import Contents, time_of_backup, verify
-from nuntwist.cli.backups.disk_space import check_disk_space
+from nuntwist.cli.backups.app_backup import MODE, AppBackup
+from nuntwist.cli.backups.archive_transfer import Contents, time_of_backup
 from nuntwist.cli.backups.local_node import data_directory, restoring_node
 from nuntwist.cli.backups.replaced import (
-    ARCHIVE,
     ReplacedData,
     keeping,
     node_to_copy,
@@ -58,42 +55,38 @@ _STILL_PENDING: Final = (
 
 
 def _restore(request: RestoreRequest, is_served: bool) -> None:
-    folder = request.pending
-    path = str(folder / ARCHIVE)
+    backup = AppBackup(request.pending)
     # A server that completes an interrupted restore may have other settings than the command had.
-    refuse_used_storage(time_of_backup(path))
+    refuse_used_storage(time_of_backup(backup.archive))
     data_files = DiskFiles(str(data_directory()))
     if read_record(data_files) is None:
         # No node has run on this volume, so expect the application that has made the backup.
-        backup_record = read_record(DiskFiles(str(folder)))
-        has_accounts = (folder / ACCOUNTS).exists()
-        write_record(data_files, backup_record or ChildrenRecord(accounts=has_accounts))
-    with reading(path) as archive:
-        contents = verify(archive, path, [])
+        write_record(data_files, backup.read_children())
+    contents = backup.verify()
     with ReplacedData() as replaced:
         try:
-            _keep_once(request, contents, replaced)
+            _keep_once(backup, contents, replaced)
             _replace(request, list(contents.counts), replaced, is_served)
         finally:
             if not replaced.is_confirmed:
                 # The copy is about to be removed, so another attempt must make a new one.
-                (folder / KEPT).unlink(missing_ok=True)
-                sync_directory(str(folder))
+                (request.pending / KEPT).unlink(missing_ok=True)
+                sync_directory(request.pending)
 
 
-def _keep_once(request: RestoreRequest, contents: Contents, replaced: ReplacedData) -> None:
+def _keep_once(backup: AppBackup, contents: Contents, replaced: ReplacedData) -> None:
     """Keep the current data, unless an earlier attempt has done so. No client has been served
     since then, but the keys may already be those of the backup."""
-    folder = request.pending
+    folder = backup.folder
     if (folder / DISCARD_REPLACED).exists():
         return
     if (folder / KEPT).exists():
         replaced.instructions = (folder / KEPT).read_text("utf-8").splitlines()
         replaced.confirm()
         return
-    size = check_disk_space(contents.stored_bytes.total(), other_bytes(folder))
+    size = backup.check_disk_space(contents)
     with node_to_copy(contents.counts, size) as node:
-        _keep(node, list(contents.counts), (folder / ACCOUNTS).exists(), replaced)
+        _keep(node, list(contents.counts), backup.accounts.exists(), replaced)
     replace_durably(DiskFiles(str(folder)), KEPT, "\n".join(replaced.instructions).encode())
 
 
@@ -108,12 +101,13 @@ def _keep(
     if not existing and not replaces_accounts:
         return
     with keeping():
-        folder = Path(replaced.new_folder(str(data)))
-        write_record(DiskFiles(str(folder)), read_record(DiskFiles(str(data))) or ChildrenRecord())
+        folder = replaced.new_folder(str(data))
+        copy = AppBackup(Path(folder))
+        copy.write_children(read_record(DiskFiles(str(data))) or ChildrenRecord())
         if replaces_accounts:
-            accounts.keep_accounts(accounts_data, folder / ACCOUNTS)
-        options = write_copy(node, existing or ["$admin"], str(folder / ARCHIVE))
-        replaced.add_instructions(str(folder), ["restore-app", "--force", *options, str(folder)])
+            accounts.keep_accounts(accounts_data, copy.accounts)
+        options = write_copy(node, existing or ["$admin"], copy.archive)
+        replaced.add_instructions(folder, ["restore-app", "--force", *options, folder])
     # What was in a bucket must still outlast the volume. The accounts never were.
     if existing:
         replaced.keep_in_bucket(node, existing, MODE)
@@ -122,10 +116,10 @@ def _keep(
 def _replace(
     request: RestoreRequest, names: list[str], replaced: ReplacedData, is_served: bool
 ) -> None:
-    folder = request.pending
+    backup = AppBackup(request.pending)
     accounts_data = served_directory()
     unpacked = accounts_data / "unpacking"
-    has_accounts = (folder / ACCOUNTS).exists()
+    has_accounts = backup.accounts.exists()
 
     def begin_commit() -> None:
         replaced.confirm()
@@ -138,11 +132,12 @@ def _replace(
             # Unpacking first finds a full disk before any key is replaced.
             make_directory(accounts_data)
             unpacked.mkdir(mode=0o700)
-            accounts.unpack(str(folder / ACCOUNTS), unpacked, accounts_data.stat())
-            if (folder / NEW_SECRET).exists():
+            accounts.unpack(str(backup.accounts), unpacked, accounts_data.stat())
+            if (request.pending / NEW_SECRET).exists():
                 accounts.replace_secret(unpacked)
         with restoring_node(names) as node:
-            restore_keys(node, folder, names, (folder / ALLOW_MISSING).exists(), begin_commit)
+            allow_missing_files = (request.pending / ALLOW_MISSING).exists()
+            backup.restore_keys(node, names, allow_missing_files, begin_commit)
             # This precedes the slow final snapshot of the node.
             if has_accounts:
                 _commit_accounts(unpacked, is_served)

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from nuntwist.accounts.config import PENDING
-from nuntwist.cli.backups import application as backup
+from nuntwist.cli.backups import app_backup as backup
 from nuntwist.cli.backups import requested_restore as restore
 from nuntwist.cli.backups import storage_check
 from nuntwist.cli.backups.archive_transfer import Contents
@@ -41,8 +41,8 @@ def requested(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> RestoreRequest
     for name in ("signal", "time_of_backup"):
         monkeypatch.setattr(restore, name, Mock())
     monkeypatch.setattr("nuntwist.cli.backups.accounts.unpack", Mock())
-    monkeypatch.setattr(backup, "_link_files", Mock())
-    monkeypatch.setattr(restore, "verify", lambda *_: Contents("empty"))
+    monkeypatch.setattr(backup.AppBackup, "_link_files", Mock())
+    monkeypatch.setattr(backup, "verify", lambda *_: Contents("empty"))
     monkeypatch.setattr(restore, "replaced_databases", lambda *_: ["app"])
     monkeypatch.setattr(restore, "write_copy", lambda *_: [])
     script_attempts(monkeypatch, "succeeds")

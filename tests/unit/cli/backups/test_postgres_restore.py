@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from nuntwist.cli.backups import postgres_restore
+from nuntwist.cli.backups.app_backup import AppBackup
 from nuntwist.cli.output import CliError
 
 
@@ -16,5 +17,5 @@ def test_a_copy_is_not_restored_if_its_storage_has_snapshots(tmp_path: Path) -> 
         pytest.raises(CliError, match="has snapshots"),
     ):
         postgres_restore.restore_into_postgres(
-            tmp_path / "keys", tmp_path / "accounts", allow_missing_files=False, is_copy=True
+            AppBackup(tmp_path), allow_missing_files=False, is_copy=True
         )

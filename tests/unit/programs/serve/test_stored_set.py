@@ -15,6 +15,7 @@ from nuntwist.base.postgresql import NO_RESPONSE
 from nuntwist.cli import main
 from nuntwist.cli.app import apply
 from nuntwist.cli.backups import postgres_restore
+from nuntwist.cli.backups.app_backup import AppBackup
 from nuntwist.cli.output import CliError
 from nuntwist.errors import NodeError
 from nuntwist.programs.serve import instance, stored_set
@@ -173,8 +174,7 @@ class Restore:
     node: Mock
 
     def run(self) -> None:
-        files = (self.folder / "data.nun", self.folder / "accounts.zip")
-        postgres_restore.restore_into_postgres(*files, allow_missing_files=False)
+        postgres_restore.restore_into_postgres(AppBackup(self.folder), allow_missing_files=False)
 
 
 @pytest.fixture
