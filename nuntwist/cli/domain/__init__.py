@@ -2,7 +2,8 @@
 
 ``command`` copies ``templates/``, and fills in the domain and the database. Each template must also
 work unmodified, because some are used directly: the operator of a node without an application
-installs the units in ``templates/systemd``.
+installs the units in ``templates/systemd``. So the placeholders are comments, which begin with
+``# nun-db domain:``.
 
 The units and scripts start ``nun-db`` through ``launch``.
 """

@@ -4,7 +4,9 @@ domain."""
 import os
 import re
 import shlex
+from collections.abc import Mapping
 from pathlib import Path
+from string import Template
 from typing import Final
 
 import click
@@ -46,8 +48,26 @@ _LABEL: Final = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _DOMAIN: Final = re.compile(rf"(?P<host>(?:{_LABEL}\.)*{_LABEL})(?::(?P<port>[1-9][0-9]{{0,4}}))?")
 _DATABASE: Final = re.compile(r"[A-Za-z0-9_.-]+")
 """Matches the database names that need no quotes in a settings file."""
-_NODE_UNIT: Final = "systemd/nuntwist.service"
-_ACCOUNTS_PROXY: Final = "Environment=NUN_ACCOUNTS_PROXY=on\n"
+
+
+class _CommentTemplate(Template):
+    """A template whose placeholders are comments, so that the file also works unmodified::
+
+        # nun-db domain: insert $NAME
+        # nun-db domain: replace the next line with $NAME
+
+    Any other ``$`` belongs to Caddy, systemd or the shell, and stays.
+    """
+
+    # Template requires these four groups. It takes a name from either ``named`` or ``braced``.
+    pattern = re.compile(
+        r"^\t*# nun-db domain:(?:"
+        r" insert \$(?P<named>\w+)\n"
+        r"| replace the next line with \$(?P<braced>\w+)\n.+\n"
+        r"|(?P<escaped>(?!))"  # This never matches, because nothing needs an escape.
+        r"|(?P<invalid>))",
+        re.MULTILINE,
+    )
 
 
 @click.command()
@@ -96,29 +116,41 @@ def domain_files(
     :param address: a valid domain, with or without a port.
     """
     names = _NODE_FILES + _ACCOUNTS_FILES if has_accounts else _NODE_FILES
-    files = {name: (TEMPLATES / name).read_text() for name in names}
-    files["Caddyfile"] = _caddyfile(files["Caddyfile"], address, tls_internal)
-    files["node.env"] = files["node.env"].replace("_DB=app\n", f"_DB={database}\n")
-    if has_accounts:
-        settings = files["accounts.env"].replace("app.example.com", address)
-        files["accounts.env"] = settings.replace("_DATABASE=app\n", f"_DATABASE={database}\n")
-        # The template lacks this line, because a bare node installs the same unit.
-        files[_NODE_UNIT] = files[_NODE_UNIT].replace("ExecStart=", f"{_ACCOUNTS_PROXY}ExecStart=")
-    else:
-        files["node.env"] = files["node.env"].replace("=caddy,accounts\n", "=caddy\n")
-    return files
+    # With a custom port, disable the redirect from HTTP to HTTPS, because it would need port 80,
+    # which only root may open.
+    global_options = "\tauto_https disable_redirects\n" if ":" in address else ""
+    programs = "caddy,accounts" if has_accounts else "caddy"
+    lines_by_file = {
+        "Caddyfile": {
+            "global_options": global_options,
+            "site": f"{address} {{\n",
+            "tls": "\ttls internal\n" if tls_internal else "",
+        },
+        "node.env": {
+            "database": f"NUN_APP_DB={database}\n",
+            "reservation": f"NUN_RESERVE_MEMORY_FOR={programs}\n",
+        },
+        "accounts.env": {
+            "origin": f"ACCOUNTS_ORIGIN=https://{address}\n",
+            "database": f"ACCOUNTS_DATABASE={database}\n",
+        },
+        "systemd/nuntwist.service": {
+            "accounts_proxy": "Environment=NUN_ACCOUNTS_PROXY=on\n" if has_accounts else "",
+        },
+    }
+    return {name: _fill(name, lines_by_file.get(name, {})) for name in names}
 
 
-def _caddyfile(text: str, address: str, tls_internal: bool) -> str:
-    site = f"{address} {{\n"
-    if tls_internal:
-        site += "\ttls internal\n"
-    text = text.replace("{$DOMAIN:app.example.com} {\n", site)
-    if ":" in address:
-        # With a custom port, disable the redirect from HTTP to HTTPS, because it would need port
-        # 80, which only root may open.
-        text = text.replace("\n{\n", "\n{\n\tauto_https disable_redirects\n")
-    return text
+def _fill(name: str, lines: Mapping[str, str]) -> str:
+    """Return the text of a template with its placeholders filled in.
+
+    :param lines: for each placeholder, a line with its line break, or an empty string.
+    :raise ValueError: if the template has other placeholders, or a malformed one.
+    """
+    template = _CommentTemplate((TEMPLATES / name).read_text())
+    if mismatched := lines.keys() ^ set(template.get_identifiers()):
+        raise ValueError(f"{name} has missing or unknown placeholders: {sorted(mismatched)}")
+    return template.substitute(lines)
 
 
 def _uses_accounts(text: str) -> bool:

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from nuntwist.accounts.config import AccountsStartError, sign_up_policy
-from nuntwist.cli.domain.command import TEMPLATES
+from nuntwist.cli.domain.command import TEMPLATES, domain_files
 from nuntwist.client.env_file import read_variables
 from tests.support.memory_nodes.fake_node import Network, Run, is_refused, run
 
@@ -62,6 +62,40 @@ def test_only_accounts_get_the_proxy_and_units(run: Run, rules: str, has_account
     programs = "caddy,accounts" if has_accounts else "caddy"
     assert f"\nNUN_RESERVE_MEMORY_FOR={programs}\n" in files["node.env"]
     assert any("accounts" in name for name in files) == has_accounts
+
+
+def test_an_unmodified_template_is_the_file_of_the_example_domain() -> None:
+    """So a placeholder replaces the right line, and its comment is all that a template adds."""
+    files = domain_files("app.example.com", "app", has_accounts=True, tls_internal=False)
+    differences = {
+        "app.example.com {": "{$DOMAIN:app.example.com} {",
+        "Environment=NUN_ACCOUNTS_PROXY=on": None,
+    }
+    for name, template in files_of(TEMPLATES).items():
+        lines = [differences.get(line, line) for line in files[name].splitlines()]
+        expected = [line for line in template.splitlines() if "# nun-db domain:" not in line]
+        assert [line for line in lines if line is not None] == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "reason"),
+    [
+        ("Caddyfile", "\t# nun-db domain: insert $tls\n", "", "placeholders: .'tls'"),
+        ("node.env", "$database", "$db", "placeholders: .'database', 'db'"),
+        ("install", "\ncd ", "\n# nun-db domain: insert $site\ncd ", "placeholders: .'site'"),
+        ("install", "\ncd ", "\n# nun-db domain: add $site\ncd ", "Invalid placeholder"),
+    ],
+    ids=["lost", "renamed", "unknown", "malformed"],
+)
+def test_a_wrong_placeholder_is_an_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, old: str, new: str, reason: str
+) -> None:
+    templates = TEMPLATES.copy(tmp_path / "templates")
+    path = templates / name
+    path.write_text(path.read_text().replace(old, new))
+    monkeypatch.setattr("nuntwist.cli.domain.command.TEMPLATES", templates)
+    with pytest.raises(ValueError, match=reason):
+        domain_files("a.example", "app", has_accounts=True, tls_internal=False)
 
 
 def test_a_file_that_differs_is_replaced_only_by_force(run: Run) -> None:
