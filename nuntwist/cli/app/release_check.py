@@ -25,7 +25,7 @@ def check_release(calls: client.Admin, name: str, rules: str, app: App | None) -
 
     :param rules: the text of the release's rules, which must be valid.
     :param app: the functions of the release, if it has any.
-    :raise CliError: if something does not fit, or the node cannot make the check.
+    :raise CliError: if something does not fit.
     :raise NuntwistError: the client's error, if the node refuses or cannot be reached.
     """
     warn_of_rules(rules)
@@ -35,13 +35,6 @@ def check_release(calls: client.Admin, name: str, rules: str, app: App | None) -
     except client.NotFound:
         say(f"There is no database {printable(name)} yet, so there is nothing to check.")
         return
-    except client.Invalid as error:
-        # The rules are valid, because this program has parsed them. So a node that rejects the
-        # request must run a different version of nuntwist.
-        raise CliError(
-            "Nothing was checked: --check needs a node that can"
-            f" read these rules, so upgrade and restart the node ({printable(str(error))})."
-        ) from None
     if values.invalid:
         say(f"The rules would refuse {counted(values.invalid, 'stored value')}, such as:")
         for key, reason in values.examples.items():

@@ -83,10 +83,9 @@ class SiteHello(Struct, rename=_WIRE_NAMES):
 
 
 class _AnyHello(Struct):
-    """The part of ``SiteHello`` that all protocol versions share. A site that sends no
-    version speaks version 1."""
+    """The part of ``SiteHello`` that all protocol versions share."""
 
-    version: Count = 1
+    version: Count
 
 
 class SitePosition(Struct, frozen=True, array_like=True):

@@ -80,10 +80,9 @@ def test_data_near_the_memory_limit_is_a_problem_but_no_failure(size: int, effec
     nodes.nodes[1].admin().ask(f"create-db d t\nuse-db d t\nset a {'x' * size}")
     nodes.run(1.0)
     reports = states(nodes, 1, 2, 3)
-    del reports[2]["memory_warning"]
-    primary, secondary, without_warning = column(members(reports), "problem")
+    primary, *secondaries = column(members(reports), "problem")
     assert effect in primary
-    assert (secondary, without_warning) == (primary, None)
+    assert secondaries == [primary, primary]
     assert not without_writes(reports)
 
 

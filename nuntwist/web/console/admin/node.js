@@ -16,7 +16,7 @@ import { badge, card, clipped, counted, heading, notice, number, size } from "..
 /** @typedef {{replicas: Member[], primary: string | null, epoch: number, behind: number | null,
  *   log_bytes: number, log_failing: boolean, not_serving: string | null,
  *   obstacle: string | null, memory_warning: string | null, accounts_failing: boolean,
- *   stopped: string | null, warnings?: string[]}} SetState */
+ *   stopped: string | null, warnings: string[]}} SetState */
 /** @typedef {{name: string, direction: string, user: string, connected: boolean, lag: number,
  *   last_contact: number | null, problem: string | null}} Link */
 /** @typedef {{database: string, conflicts: number, links: Link[]}} Links */
@@ -125,7 +125,7 @@ function troubles({
   log_failing,
   memory_warning,
   accounts_failing,
-  warnings = [],
+  warnings,
 }) {
   const disk = "The disk is full or broken, or hangs. See the server log.";
   return [

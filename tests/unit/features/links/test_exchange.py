@@ -307,7 +307,7 @@ def test_the_siblings_of_a_key_cannot_grow_without_bound(monkeypatch: pytest.Mon
 @pytest.mark.parametrize(
     ("hello", "versions"),
     [
-        ({"site": OTHER, "family": OTHER, "is_open": True, "limit": 1 << 20}, "1 and 2"),
+        ({"version": 1}, "1 and 2"),
         ({"version": 3, "site": ["another", "shape"]}, "2 and 3"),
     ],
 )
