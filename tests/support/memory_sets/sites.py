@@ -116,7 +116,9 @@ class MemorySite:
     def values(self) -> dict[str, str]:
         """Return the keys that do not begin with ``$``, with their values."""
         found = (op for shard in self.database.shards for op in shard.values())
-        return {op[6].decode(): op[0].decode() for op in found if op[0] and op[6][:1] != b"$"}
+        return {
+            op.key.decode(): op.value.decode() for op in found if op.value and op.key[:1] != b"$"
+        }
 
     def conflicts(self) -> dict[str, list[Any]]:
         """Return the values of each key with conflicting writes: first the winning value, and then
