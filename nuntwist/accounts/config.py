@@ -12,12 +12,12 @@ import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from email.errors import MessageError
-from email.headerregistry import Address
 from email.utils import unquote
 from ipaddress import ip_address
 from pathlib import Path
 from typing import override
 from urllib.parse import SplitResult, urlsplit
+lazy from email.headerregistry import Address
 
 from nuntwist.accounts.sign_up import SignUpPolicy
 from nuntwist.base.addresses import has_credentials, is_postgresql

@@ -106,7 +106,7 @@ def node_limits(config: NodeConfig, budget: MemoryBudget) -> Limits:
         # Let the unsent output hold a few values of the maximum size, so that a client that watches
         # such values is not disconnected as soon as it falls behind.
         output_limit=max(OUTPUT_LIMIT, 4 * config.max_line),
-        output_total=budget.sessions,
+        output_total=budget.unsent_output,
         watch_total=budget.sessions,
         client_loan=budget.loan,
         index_total=budget.indexes,
@@ -141,6 +141,7 @@ def policy_settings(config: NodeConfig, budget: MemoryBudget, connections: int) 
         proxies=config.trusted_proxies,
         is_for_development=config.is_for_development,
         input_total=budget.buffers,
+        unread_total=budget.unread_responses,
         socket_unsent=budget.socket_unsent,
         socket_receive=budget.socket_receive,
     )

@@ -74,6 +74,9 @@ SOCKET_UNSENT: Final = 16 * KIB
 SOCKET_RECEIVE: Final = 128 * KIB
 TINY_BELOW: Final = 128 * MIB
 """The free memory below which receive buffers are halved. Each request that waits fills one."""
+HALF_OUTPUT_BELOW: Final = 96 * MIB
+"""The free memory below which the pools for output are halved, so that the 16 MiB of a login fit
+while they are full. They still hold four values of the maximum size each."""
 
 _FULL: Final = Limits()
 _logger = Logger()
@@ -88,8 +91,8 @@ class MemoryBudget:
     :ivar data: the estimated memory of all databases; 0 for no limit.
     :ivar indexes: the indexes of queries.
     :ivar connections: the number of client connections.
-    :ivar sessions: the watches of all sessions, and separately their unsent output.
-    :ivar buffers: the unfinished input of all connections, and separately their unread responses.
+    :ivar sessions: the watches of all sessions.
+    :ivar buffers: the unfinished input of all connections.
     :ivar queue: the writes that wait for the disk, the primary or an engine.
     :ivar resume_cache: the recent changes that are cached for clients that reconnect.
     :ivar chunk_cache: the encoded states that are cached for watchers that catch up.
@@ -117,6 +120,21 @@ class MemoryBudget:
         return self.free < TIGHT_BELOW
 
     @property
+    def unsent_output(self) -> int:
+        """The unsent output of all sessions."""
+        return self.sessions // 2 if self.free < HALF_OUTPUT_BELOW else self.sessions
+
+    @property
+    def unread_responses(self) -> int:
+        """The responses that all connections have yet to read."""
+        return self.buffers // 2 if self.free < HALF_OUTPUT_BELOW else self.buffers
+
+    @property
+    def client_pools(self) -> int:
+        """All that is guaranteed to clients: for watches, input and both kinds of output."""
+        return self.sessions + self.buffers + self.unsent_output + self.unread_responses
+
+    @property
     def socket_unsent(self) -> int:
         """The unsent output that the kernel accepts for one socket; 0 for the system's default."""
         return SOCKET_UNSENT if self.free < FULL_SIZE_FROM else 0
@@ -131,7 +149,7 @@ class MemoryBudget:
     @property
     def excess(self) -> int:
         """How much memory would be lacking if all pools were full at once; 0 if they fit."""
-        clients = self.connections * CONNECTION_MEMORY + 2 * self.sessions + 2 * self.buffers
+        clients = self.connections * CONNECTION_MEMORY + self.client_pools
         caches = self.resume_cache + self.chunk_cache + self.rate_buckets * BUCKET_MEMORY
         needed = self.data + self.indexes + clients + self.queue + caches + self.other_programs
         return max(0, needed - MINIMUM_POOLS - self.free)
@@ -143,7 +161,7 @@ class MemoryBudget:
         if not self.data:
             return 0
         lendable = max(0, self.data + self.indexes - self.excess) // LOAN_DIVISOR
-        return min(lendable, max(0, 2 * (self.sessions + self.buffers) - self.excess))
+        return min(lendable, max(0, self.client_pools - self.excess))
 
     def log(self) -> None:
         """Log the limits, and warn if their sum does not fit."""
@@ -155,7 +173,7 @@ class MemoryBudget:
             data=f"{self.data // MIB} MiB" if self.data else "unlimited",
             indexes=self.indexes // MIB,
             sessions=self.sessions // MIB,
-            output=(self.sessions + self.buffers) // MIB,
+            output=(self.unsent_output + self.unread_responses) // MIB,
             buffers=self.buffers // MIB,
             connections=self.connections,
             downloads=download_allowance(self.connections),

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+lazy from prometheus_client.core import GaugeMetricFamily, Metric
 
 from nuntwist.features.jobs.inspection import JobSummary
 

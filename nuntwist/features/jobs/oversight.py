@@ -5,8 +5,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final, override
 
-from prometheus_client.core import Metric
 from twisted.logger import Logger
+lazy from prometheus_client.core import Metric
 
 from nuntwist.base.lifecycle import FeaturePart
 from nuntwist.base.log_entry import REMOVE, SET

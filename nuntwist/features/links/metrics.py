@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+lazy from prometheus_client.core import GaugeMetricFamily, Metric
 
 from nuntwist.features.links.results import LinksReport
 

@@ -12,9 +12,9 @@ from functools import partial
 from itertools import chain, islice
 from typing import Final, override
 
-from prometheus_client.core import Metric
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
+lazy from prometheus_client.core import Metric
 
 from nuntwist.base.clock import IClock, cancel_timer
 from nuntwist.base.lifecycle import FeaturePart

@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, override
 
-from prometheus_client.core import Metric
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger, LogLevel
+lazy from prometheus_client.core import Metric
 
 from nuntwist.base.addresses import worker_address
 from nuntwist.base.clock import IClock

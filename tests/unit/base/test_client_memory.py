@@ -10,7 +10,9 @@ LOAN = 1_000_000
 
 def lending_node() -> MemoryNode:
     limits = Limits(memory=4 * LOAN + 50_000, index_total=0, client_loan=LOAN, watch_total=MINIMUM)
-    return MemoryNode(limits=limits, policy=PolicySettings(input_total=MINIMUM))
+    return MemoryNode(
+        limits=limits, policy=PolicySettings(input_total=MINIMUM, unread_total=MINIMUM)
+    )
 
 
 def test_buffers_share_the_loan_but_take_nothing_from_watches() -> None:

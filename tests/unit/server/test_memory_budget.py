@@ -10,7 +10,7 @@ from nuntwist.config import NodeConfig
 from nuntwist.core.sessions.cpu_usage import REMEMBERED, CpuAccounts
 from nuntwist.model.access.rules.definitions import Rate
 from nuntwist.model.access.rules.rate_limits import TokenBuckets
-from nuntwist.server.configured_limits import node_limits
+from nuntwist.server.configured_limits import node_limits, policy_settings
 from nuntwist.server.memory_budget import MemoryBudget, memory_budget, with_accounts_server
 from nuntwist.settings import GIB, MIB
 from nuntwist.testing import MemoryNode
@@ -143,3 +143,16 @@ def test_a_crowd_displaces_neither_a_heavy_user_nor_a_connected_one() -> None:
     assert accounts.of("a", "heavy").level == 0.0
     assert accounts.of("b", "connected") is connected
     assert accounts.of("b", "neighbour").address is connected.address
+
+
+def test_only_the_smallest_machine_halves_its_output_and_none_loses_data_or_watches() -> None:
+    def pools(budget: MemoryBudget) -> list[int]:
+        limits = node_limits(NodeConfig(), budget)
+        policy = policy_settings(NodeConfig(), budget, budget.connections)
+        sizes = limits.memory, limits.watch_total, limits.output_total
+        return [size // MIB for size in (*sizes, policy.input_total, policy.unread_total)]
+
+    assert pools(of_serve(256)) == [22, 8, 4, 9, 4]
+    assert pools(of_serve(512)) == [96, 18, 18, 9, 9]
+    # A virtual machine of 512 MiB that also runs Caddy.
+    assert pools(of_domain(470))[1:] == [8, 8, 9, 9]

@@ -102,7 +102,7 @@ def test_the_body_of_a_post_counts_as_input_until_its_response_is_sent() -> None
 
 @pytest.mark.parametrize("is_http", [True, False])
 def test_unread_responses_in_a_transport_buffer_count_towards_the_limit(is_http: bool) -> None:
-    node = MemoryNode(policy=PolicySettings(input_total=250_000))
+    node = MemoryNode(policy=PolicySettings(unread_total=250_000))
     clients = [Connection(node, node.site) if is_http else node.page() for _ in range(4)]
     for client in clients:
         vars(client.transport)["dataBuffer"] = bytes(100_000)
