@@ -4,7 +4,8 @@ The options and the whole archive are checked before the node is contacted.
 """
 
 import re
-from dataclasses import dataclass
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from typing import IO, Final
 
 import click
@@ -136,86 +137,70 @@ def restore(
         )
     original = names[0] if new_name else None
     files = FileRestore(FilesFolder.of(file, folder), original, allow_missing_files)
-    is_copy_wanted = not discard and mode not in ("new", "missing")
-    with reading(file) as archive, ReplacedData(is_wanted=is_copy_wanted) as replaced:
+    replaced = ReplacedData(is_wanted=not discard and mode not in ("new", "missing"))
+    with reading(file) as archive, replaced, ExitStack() as opened:
         contents = verify(archive, file, names)
         if check:
             _check_files(contents.references, names, files.folder)
             _describe(contents)
             return
-        transfer = _Transfer(archive, contents, names, mode, files, replaced)
+        restored = names or list(contents.counts)
+        source = archive
+        if new_name or patterns or missing:
+            if new_name is None:
+                _require_databases(node, restored)
+            selected = _selected(archive, contents, restored, patterns, new_name)
+            source = opened.enter_context(selected)
+            # The new archive has only what is restored, so the node need not select by name.
+            names = []
+            restored = [new_name] if new_name else restored
+        undo_options = options_to_undo(mode, patterns)
         if offline:
-            transfer.into_stopped_node()
-        elif new_name or patterns or missing:
-            transfer.send_selection(node, patterns, new_name)
+            size = check_disk_space(sum(contents.stored_bytes[name] for name in restored))
+            if replaced.is_wanted:
+                with node_to_copy(restored, size) as stopped:
+                    replaced.keep(stopped, restored, [*undo_options, "--offline"])
+            node = opened.enter_context(restoring_node(restored))
         else:
-            transfer.send_all(node)
-
-
-@dataclass
-class _Transfer:
-    """Sends a verified archive to a node, after it has kept what that replaces.
-
-    :ivar names: the databases to restore; empty for all.
-    """
-
-    archive: IO[bytes]
-    contents: Contents
-    names: list[str]
-    mode: str
-    files: FileRestore
-    replaced: ReplacedData
-
-    @property
-    def _restored(self) -> list[str]:
-        return self.names or list(self.contents.counts)
-
-    def send_all(self, node: RemoteNode) -> None:
-        """Restore whole databases into a running node."""
-        self.replaced.keep(node, self._restored, options_to_undo(self.mode))
-        self._send(node, self.archive, self._restored, self.names)
-
-    def into_stopped_node(self) -> None:
-        """Restore whole databases into the data directory."""
-        size = check_disk_space(sum(self.contents.stored_bytes[name] for name in self._restored))
-        if self.replaced.is_wanted:
-            with node_to_copy(self._restored, size) as node:
-                options = [*options_to_undo(self.mode), "--offline"]
-                self.replaced.keep(node, self._restored, options)
-        with restoring_node(self._restored) as node:
-            self._send(node, self.archive, self._restored, self.names)
-
-    def send_selection(self, node: RemoteNode, patterns: list[str], new_name: str | None) -> None:
-        """Restore some keys, or one database under another name, into a running node."""
-        head = self.contents.head
-        assert head is not None
-        matched = [part for pattern in patterns for part in matched_by(pattern.encode())]
-        selection = RestoreSelection(
-            names=[name.encode() for name in self._restored],
-            ranges=union(matched) if patterns else None,
-            new_name=None if new_name is None else new_name.encode(),
-        )
-        names = self._restored if new_name is None else [new_name]
-        if new_name is None and (absent := set(names).difference(node.databases(), ["$admin"])):
-            raise CliError(
-                f"The node has no database {shown(min(absent))} to merge into: restore it without"
-                " --missing and --pattern, or choose others with --db."
-            )
-        with temporary_file() as file:
-            with interruptible(INTERRUPTED), file_errors("a temporary file"):
-                if patterns and selection.is_empty(head, self.archive):
-                    raise CliError(_NO_MATCH)
-                file.writelines(selection.archive(head, self.archive))
-                file.seek(0)
-            self.replaced.keep(node, names, options_to_undo(self.mode, patterns))
-            self._send(node, file, names, [])
+            replaced.keep(node, restored, undo_options)
+        send(node, mode, source, restored, names, files=files, before_change=replaced.confirm)
         if new_name is not None:
             name = shown(new_name)
             say(f"Only the admin can open {name}: it has no token, users, rules or links.")
 
-    def _send(self, node: RemoteNode, file: IO[bytes], held: list[str], names: list[str]) -> None:
-        confirm = self.replaced.confirm
-        send(node, self.mode, file, held, names, files=self.files, before_change=confirm)
+
+def _require_databases(node: RemoteNode, names: list[str]) -> None:
+    if absent := set(names).difference(node.databases(), ["$admin"]):
+        raise CliError(
+            f"The node has no database {shown(min(absent))} to merge into: restore it without"
+            " --missing and --pattern, or choose others with --db."
+        )
+
+
+@contextmanager
+def _selected(
+    archive: IO[bytes],
+    contents: Contents,
+    names: list[str],
+    patterns: list[str],
+    new_name: str | None,
+) -> Iterator[IO[bytes]]:
+    """Yield a temporary archive with some keys, or with one database under another name."""
+    head = contents.head
+    assert head is not None
+    matched = [part for pattern in patterns for part in matched_by(pattern.encode())]
+    selection = RestoreSelection(
+        names=[name.encode() for name in names],
+        ranges=union(matched) if patterns else None,
+        new_name=None if new_name is None else new_name.encode(),
+    )
+    with temporary_file() as file:
+        with interruptible(INTERRUPTED), file_errors("a temporary file"):
+            if patterns and selection.is_empty(head, archive):
+                raise CliError(_NO_MATCH)
+            file.writelines(selection.archive(head, archive))
+            file.seek(0)
+        yield file
 
 
 def _check_files(references: References, names: list[str], folder: FilesFolder | None) -> None:
