@@ -98,7 +98,8 @@ def _write_backup(source: Path | PostgresLocation, file: str, force: bool) -> No
         with file_errors("a temporary file"):
             temporary = cleanup.enter_context(temporary_directory())
             if isinstance(source, PostgresLocation):
-                _export(source, temporary)
+                with store.django_on(source, backup_file=temporary / SQLITE_FILE):
+                    (temporary / SECRET_FILE).write_text(export_accounts())
             else:
                 _copy_files(source, temporary)
             archive = _pack(temporary)
@@ -168,7 +169,7 @@ def import_into(target: PostgresLocation, directory: Path, may_replace: Callable
 def unpack(file: str, directory: Path, owner: os.stat_result) -> None:
     """Write the files of a backup durably into an empty directory, or raise CliError.
 
-    :param owner: the owner of the files if root unpacks them.
+    :param owner: the owner of the files if root unpacks them, so that the server can read them.
     """
     with reading(file) as source, file_errors(str(directory.parent)):
         try:
@@ -188,12 +189,6 @@ def replace_secret(directory: Path) -> None:
         file.write(secrets.token_hex(32))
         file.flush()
         flush_to_disk(file.fileno())
-
-
-def _export(source: PostgresLocation, temporary: Path) -> None:
-    """Write the files of a backup of PostgreSQL into a temporary directory."""
-    with store.django_on(source, backup_file=temporary / SQLITE_FILE):
-        (temporary / SECRET_FILE).write_text(export_accounts())
 
 
 def _copy_files(data: Path, temporary: Path) -> None:
@@ -228,11 +223,6 @@ def _pack(temporary: Path) -> Path:
 
 
 def _extract(source: IO[bytes], directory: Path, owner: os.stat_result) -> None:
-    """Write the files of a backup into a directory, and flush them.
-
-    :param owner: the owner to set on the files if root restores them, so that the server can read
-        them.
-    """
     with ZipFile(source) as archive:
         for name in DATA_FILES:
             entry = archive.getinfo(name)
