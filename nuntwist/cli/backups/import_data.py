@@ -12,7 +12,6 @@ that does not yield one value per key, the batch is halved, down to one key.
 import os
 import re
 import shlex
-import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -28,7 +27,7 @@ from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.text import NotText
 from nuntwist.cli.admin import warn_of_rules
-from nuntwist.cli.backups.archive_files import file_errors, reading
+from nuntwist.cli.backups.archive_files import file_errors, reading, temporary_file
 from nuntwist.cli.backups.archive_options import (
     chosen_mode,
     databases_option,
@@ -241,7 +240,7 @@ def _restore(
     )
     pieces = archive_of(head, [prepared(database.name, entries) for database, entries in databases])
     is_copy_wanted = mode == "force" and not discard
-    with tempfile.TemporaryFile() as file, ReplacedData(is_wanted=is_copy_wanted) as replaced:
+    with temporary_file() as file, ReplacedData(is_wanted=is_copy_wanted) as replaced:
         with file_errors("a temporary file"):
             file.writelines(pieces)
             file.seek(0)

@@ -57,6 +57,16 @@ def test_json_lines_create_a_new_database_that_needs_a_token(run: Run, fresh: Me
     is_refused(run(*HERE, *words), "database already exists: d; --force")
 
 
+def test_an_import_needs_no_temporary_directory(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A container may be able to write only its volume."""
+    Path("x").write_text(LINES)
+    with monkeypatch.context() as patch:
+        patch.setattr("tempfile.tempdir", None)
+        patch.setattr("tempfile._candidate_tempdir_list", list)
+        result = run(*HERE, "import", "--db", "d", "--token", "tok", "x", NUN_DBS_DIR=".")
+    assert result == (0, RESTORED.format(3), "")
+
+
 def test_force_keeps_the_rules_unless_the_source_has_some(run: Run, fresh: MemoryNode) -> None:
     fresh.admin("create-db d tok")
     admin = memory_admin(fresh)
