@@ -151,7 +151,7 @@ def test_the_accounts_are_replaced_only_after_the_data(
     main(["restore-server", str(tmp_path), "--force"])
     assert accounts.exists() != is_restored
     (directory,) = offline_directories
-    unit = Path(restore.__file__).parent / "templates/systemd/nuntwist.service"
+    unit = Path(launch.__file__).parent / "templates/systemd/nuntwist.service"
     assert f"\nWorkingDirectory={directory}\n" in unit.read_text()
 
 
