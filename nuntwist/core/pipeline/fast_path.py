@@ -47,7 +47,7 @@ _SMALL_INT = (1 << 30) - 1
 _FRAMES = b"%bvalue %b\n" + FRAMES.ok
 
 
-class Core(Protocol):
+class PipelineParts(Protocol):
     """The attributes of :class:`nuntwist.core.pipeline.pipeline.Pipeline` that the fast paths
     use."""
 
@@ -63,7 +63,7 @@ class Core(Protocol):
     validated: Set[bytes]
 
 
-def fast_database(pipeline: Core, session: Session) -> StoredDatabase | None:
+def fast_database(pipeline: PipelineParts, session: Session) -> StoredDatabase | None:
     """Return the database of a session if it may use a fast path there; else None.
 
     The fast paths are off in ``$admin``, in a database with rules, validators, links or files,
@@ -81,7 +81,7 @@ def fast_database(pipeline: Core, session: Session) -> StoredDatabase | None:
     return None if pipeline.node_state.is_starting else database
 
 
-def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int) -> int:
+def run(pipeline: PipelineParts, session: Session, lines: list[bytes], at: int, stop: int) -> int:
     """Run the commands ``lines[at:stop]``, up to the first one that needs the general path.
 
     :return: the index of the first line that was not run.
@@ -139,7 +139,11 @@ def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int
 
 
 def _gets(
-    pipeline: Core, session: Session, database: StoredDatabase, lines: list[bytes], are_last: bool
+    pipeline: PipelineParts,
+    session: Session,
+    database: StoredDatabase,
+    lines: list[bytes],
+    are_last: bool,
 ) -> int:
     """Run the ``get`` commands at the start of ``lines``; return how many were run."""
     shards = database.shards
@@ -188,7 +192,9 @@ def _gets(
     return count
 
 
-def _sets(pipeline: Core, session: Session, database: StoredDatabase, lines: list[bytes]) -> int:
+def _sets(
+    pipeline: PipelineParts, session: Session, database: StoredDatabase, lines: list[bytes]
+) -> int:
     """Run the ``set`` commands at the start of ``lines``; return how many were run."""
     if not pipeline.node_state.accepts_writes:
         return 0
@@ -269,7 +275,7 @@ def _is_removed(entry: LogEntry) -> bool:
 
 
 def _increments(
-    pipeline: Core, session: Session, database: StoredDatabase, lines: list[bytes]
+    pipeline: PipelineParts, session: Session, database: StoredDatabase, lines: list[bytes]
 ) -> int:
     """Run the ``increment`` commands at the start of ``lines``, each as a ``set`` of its sum;
     return how many were run."""

@@ -14,7 +14,7 @@ from msgspec import MsgspecError, Raw, Struct, json
 
 from nuntwist.base.limits import KEY_MEMORY
 from nuntwist.base.log_entry import SET, LogEntry
-from nuntwist.core.pipeline.fast_path import Core, fast_database
+from nuntwist.core.pipeline.fast_path import PipelineParts, fast_database
 from nuntwist.core.pipeline.idempotency import UNANSWERED
 from nuntwist.core.protocol.calls.requests import Write
 from nuntwist.core.protocol.jsonrpc.encoding import JsonEncoding
@@ -51,7 +51,7 @@ class _Set(Struct, gc=False):
 _decode = json.Decoder(_Set).decode
 
 
-def run(pipeline: Core, session: Session, lines: list[bytes], at: int, stop: int) -> int:
+def run(pipeline: PipelineParts, session: Session, lines: list[bytes], at: int, stop: int) -> int:
     """Run the messages ``lines[at:stop]``, up to the first one that needs the general path.
 
     :return: the index of the first message that was not run.
@@ -103,7 +103,7 @@ def _parse(line: bytes) -> tuple[int, bytes, bytes, _Params] | None:
 
 
 def _sets(
-    pipeline: Core, session: Session, database: StoredDatabase, lines: list[bytes]
+    pipeline: PipelineParts, session: Session, database: StoredDatabase, lines: list[bytes]
 ) -> tuple[list[int], list[bytes]]:
     """Run the writes at the start of ``lines``; return their request ids and their versions."""
     journal = pipeline.journal
