@@ -158,7 +158,7 @@ def replay(data: bytes) -> None:
         numbers = [parse_number(one) for one in (kind, database, version)]
         if None not in numbers and 0 < numbers[0] <= BEGIN_EPOCH and numbers[1] >= 0:
             index = len(ops) + 1
-            ops.append((value, numbers[2], index, FIRST_STAMP + index, *numbers[:2], key))
+            ops.append(LogEntry(value, numbers[2], index, FIRST_STAMP + index, *numbers[:2], key))
     start(SEGMENT_HEAD + b"".join(encode(Epoch(1, 7), 7, [op]) for op in ops))
 
 
@@ -224,7 +224,7 @@ def content_of(node: MemoryNode) -> list[object]:
             number,
             database.name,
             sorted(
-                _comparable(op)
+                structs.astuple(_comparable(op))
                 for shard in database.shards
                 for op in shard.values()
                 if op.value is not None and op.key != CONNECTIONS_KEY

@@ -47,7 +47,7 @@ def files(data: bytes) -> None:
     storage.load(headers.append, ops.extend).addErrback(note)
     assert all(isinstance(one, CorruptData | StartError) for one in failed)
     if not failed:
-        assert all(op[5] == NUMBER for op in ops)
+        assert all(op.database_id == NUMBER for op in ops)
     storage.tidy()
     storage.drop(NUMBER)
     assert "lock" in there.contents, "what is no snapshot was removed"

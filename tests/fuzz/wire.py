@@ -14,6 +14,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from msgspec import structs
+
 from nuntwist.base.limits import Limits
 from nuntwist.core.pipeline import fast_path
 from nuntwist.core.protocol import compression
@@ -45,7 +47,7 @@ def _general() -> Any:
 
 def _state(node: MemoryNode) -> list[object]:
     """Return the node's log entries without their timestamps."""
-    return [op[:3] + op[4:] for ops in node.oplog.read(0) for op in ops]
+    return [structs.replace(op, stamp=0) for ops in node.oplog.read(0) for op in ops]
 
 
 def _lines(pieces: list[bytes]) -> object:

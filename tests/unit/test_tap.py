@@ -6,7 +6,6 @@ import sys
 import syslog
 from contextlib import closing
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 from unittest.mock import Mock
 
@@ -41,14 +40,12 @@ class FakeNode(Service):
 def made(monkeypatch: pytest.MonkeyPatch) -> list[FakeNode]:
     """The fake nodes that were built in place of ``NodeProgram``."""
     nodes: list[FakeNode] = []
-    module = ModuleType("nuntwist.programs.node_program")
 
     def make(config: NodeConfig, **extensions: object) -> IService:
         nodes.append(FakeNode(config))
         return nodes[-1]
 
-    module.NodeProgram = make  # type: ignore[attr-defined]
-    monkeypatch.setitem(sys.modules, "nuntwist.programs.node_program", module)
+    monkeypatch.setattr("nuntwist.tap.NodeProgram", make)
     for setting in SETTINGS:
         monkeypatch.delenv(setting.variable, raising=False)
     return nodes

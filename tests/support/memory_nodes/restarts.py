@@ -68,10 +68,10 @@ def state(node: MemoryNode) -> State:
     """Return the value and version of every key in every database, except ``$connections``."""
     return {
         database.name: {
-            op[6]: (op.value, op.version)
+            op.key: (op.value, op.version)
             for shard in database.shards
             for op in shard.values()
-            if op.value is not None and op[6] != b"$connections"
+            if op.value is not None and op.key != b"$connections"
         }
         for database in node.core.catalogue.by_id.values()
     }

@@ -77,17 +77,17 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch, flow_limit: int = FLOW_LIMIT) 
 
 def swap_of(node: MemoryNode) -> StateSwap:
     """Return a ``StateSwap``, which replaces the state of the given node."""
-    one = node.node
-    pipeline = one.pipeline
+    core = node.core
+    pipeline = core.pipeline
     return StateSwap(
-        one.catalogue,
-        one.journal,
+        core.catalogue,
+        core.journal,
         pipeline.scheduler,
         pipeline.batches,
         pipeline.session_manager,
-        one.foreign_stamps,
-        one.revoker,
-        one.indexes,
+        core.foreign_stamps,
+        core.revoker,
+        core.indexes,
     )
 
 

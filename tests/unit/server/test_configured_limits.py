@@ -26,7 +26,7 @@ BUDGET = memory_budget(NodeConfig(max_connections=1000, total_memory=GIB))
 )
 def test_each_warning_has_the_advice(config: NodeConfig, advice: str) -> None:
     budget = memory_budget(replace(config, total_memory=GIB))
-    node = MemoryNode(limits=node_limits(config, budget)).node
+    node = MemoryNode(limits=node_limits(config, budget))
     policy = ConnectionPolicy(node.core.counters, node.clock, policy_settings(config, budget, 100))
     with capturedLogs() as events:
         policy.report("overload_refused", "10.0.0.1")

@@ -47,7 +47,7 @@ class Shop(Fleet):
     def schedule(self, place: int, to: str, after: float = DELAY) -> None:
         arguments = {"job": "mail", "args": {"to": to}, "after": after}
         node = self.nodes[place].node
-        database = InProcessDatabase("shop", lambda: node.local_requests, node.clock)
+        database = InProcessDatabase("shop", lambda: node.local_requests, node.core.clock)
         job_ids: list[str] = []
         database.call("schedule", arguments).addCallback(job_ids.append)
         self.until(lambda: job_ids)

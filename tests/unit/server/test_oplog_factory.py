@@ -12,10 +12,10 @@ from nuntwist.testing import HeapClock, MemoryNode, MemoryOplog
 def test_recovery_discards_a_log_that_is_older_than_a_full_sync() -> None:
     running = MemoryNode()
     running.admin("create-db d t")
-    node = running.node
+    core = running.core
     position = Position(Epoch(9, 1), 100)
-    assert Recovery(node.core.catalogue, node.oplog, node.storage).run_after(position) == 0
-    assert (node.oplog.count, node.oplog.last) == (0, position)
+    assert Recovery(core.catalogue, core.oplog, core.storage).run_after(position) == 0
+    assert (core.oplog.count, core.oplog.last) == (0, position)
 
 
 def test_workers_are_refused() -> None:

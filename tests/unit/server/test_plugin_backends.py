@@ -7,6 +7,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from msgspec import structs
 from twisted.internet.defer import Deferred, execute
 from twisted.logger import capturedLogs, formatEvent
 
@@ -223,6 +224,23 @@ def test_a_refusal_ends_the_process_if_the_end_of_the_log_has_moved() -> None:
 def test_a_storage_that_cannot_be_read_stops_the_start(faults: Any, sentence: str) -> None:
     with pytest.raises(StartError, match=sentence):
         Plugged(**faults)
+
+
+def test_a_storage_that_loads_tuples_is_refused_with_the_upgrade_step() -> None:
+    def load(database: object, entries: Callable[[list[object]], None]) -> None:
+        entries([(b"v", 0, 1, 1, 1, 1, b"k")])
+
+    with pytest.raises(StartError, match=r"storage mine has read a tuple.*LogEntry\(\*row\)"):
+        Plugged(load=load)
+
+
+def test_a_log_that_reads_tuples_is_refused_with_the_upgrade_step() -> None:
+    plugged = Plugged()
+    rows = [[structs.astuple(entry) for entry in batch] for batch in plugged.oplog.read(0)]
+    plugged.oplog.original.read = lambda after: iter(rows)
+    plugged.oplog.close()
+    with pytest.raises(StartError, match=r"log mine has read a tuple.*LogEntry\(\*row\)"):
+        MemoryNode(plugged.oplog)
 
 
 def test_a_hanging_call_is_reported_once_and_may_still_complete() -> None:

@@ -165,5 +165,5 @@ def test_a_worker_exits_before_it_serves_the_state_of_another_replica_set() -> N
     nodes.run(5.0)
     start_other_set(nodes)
     worker = nodes.nodes[WORKER].node
-    nodes.until(lambda: worker.catalogue.by_name[b"d"].find(b"k0"))
+    nodes.until(lambda: worker.core.catalogue.by_name[b"d"].find(b"k0"))
     assert events == ["admitted", "ended"]

@@ -43,7 +43,7 @@ def begin(nodes: EngineSet, place: int, *commands: str) -> Request:
 def values(nodes: EngineSet, key: str) -> set[bytes | None]:
     """Return the distinct values that the running nodes hold for a key."""
     found = [n.node.core.catalogue.by_name[b"d"].find(key.encode()) for n in nodes.running()]
-    return {entry and entry[0] for entry in found}
+    return {entry and entry.value for entry in found}
 
 
 def fill(nodes: EngineSet, place: int, rounds: int) -> None:

@@ -78,12 +78,12 @@ def test_a_linearizable_watch_of_a_closed_session_subscribes_to_nothing() -> Non
     assert page.call("watch", patterns=["k*"]) is None
     page.close()
     nodes.run(0.1)
-    assert not nodes.asked.catalogue.by_name[b"d"].watchers
+    assert not nodes.asked.core.catalogue.by_name[b"d"].watchers
 
 
 def test_a_linearizable_login_of_a_closed_session_selects_nothing() -> None:
     nodes = formed("reader")
-    database = nodes.asked.catalogue.by_name[b"d"]
+    database = nodes.asked.core.catalogue.by_name[b"d"]
     page = nodes.page()
     page.call("command", text="read-concern linearizable")
     assert page.call("login", database="d", token="tok") is None

@@ -165,7 +165,7 @@ def test_an_absent_owner_gets_time_for_its_back_off_after_a_failover(fault: str)
         nodes.run(40)
         nodes.start(3)
     nodes.until(lambda: any(nodes.nodes[place].node.core.node_state.is_primary for place in (2, 3)))
-    database = nodes.asked.catalogue.by_name[b"d"]
+    database = nodes.asked.core.catalogue.by_name[b"d"]
     assert 19.5 < nodes.until(lambda: database.value(b"lock") is None) < 22
 
 
@@ -207,7 +207,7 @@ def test_an_absent_owner_gets_time_for_its_back_off_after_a_stall() -> None:
     holder.close()
     nodes.run(8)
     nodes.nodes[PRIMARY].flush_hangs = False
-    database = nodes.asked.catalogue.by_name[b"d"]
+    database = nodes.asked.core.catalogue.by_name[b"d"]
     assert 18.5 < nodes.until(lambda: database.value(b"lock") is None) < 22
 
 
@@ -221,8 +221,8 @@ def test_a_new_primary_ignores_the_end_of_a_session_that_was_decided_before_its_
     nodes.nodes[PRIMARY].crash()
     nodes.run(0.1)
     reader = nodes.nodes[READER].node
-    database = reader.catalogue.by_name[b"d"]
-    reader.presence._end(database, holder.protocol.session.identity.owner)
+    database = reader.core.catalogue.by_name[b"d"]
+    reader.core.presence._end(database, holder.protocol.session.identity.owner)
     nodes.run(10)
     assert database.value(b"lock") == b"1"
 
@@ -240,7 +240,7 @@ def test_a_primary_removes_no_key_while_its_commits_stall_or_right_afterwards() 
     holder.close()
     nodes.run(8)
     nodes.nodes[PRIMARY].flush_hangs = False
-    database = nodes.asked.catalogue.by_name[b"d"]
+    database = nodes.asked.core.catalogue.by_name[b"d"]
     assert 3.5 < nodes.until(lambda: database.value(b"lock") is None) < 7
 
 
@@ -305,7 +305,7 @@ def test_keys_move_in_batches_whatever_the_rate_and_keep_their_ttl(
 def test_a_key_that_was_overwritten_without_its_lifetime_does_not_move(site: Site) -> None:
     at_another_node(site, "ann").call("call", name="sit")
     node = site.node.node
-    node.state.change(node.core.catalogue.by_name[b"d"], SET, b"seats/1", b"1", 7)
+    node.core.state.change(node.core.catalogue.by_name[b"d"], SET, b"seats/1", b"1", 7)
     page = site.visitor("ann", session=NAME)
     assert page.call("renew") == {"more": False}
     page.close()

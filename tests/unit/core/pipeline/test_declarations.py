@@ -74,16 +74,16 @@ def contents(name: str) -> list[str]:
 
 def prepare_files(primary: Node, name: str, operation: str) -> None:
     """Add the rules that an upload needs, or the file that a URL needs."""
-    database = primary.catalogue.by_name[name.encode()]
+    database = primary.core.catalogue.by_name[name.encode()]
     if operation == "upload":
-        primary.writer.write_unchecked(
+        primary.core.writer.write_unchecked(
             database, RULES_KEY, stored_form(f'keys."{KEY}".file = {{}}')
         )
     elif operation == "file_url":
         file_id = "0" * 32
         record = FileRecord("photo", size=1, type="image/png", name="a", created=0)
-        primary.writer.write_unchecked(database, record_key(file_id), record.encode())
-        primary.writer.write_unchecked(
+        primary.core.writer.write_unchecked(database, record_key(file_id), record.encode())
+        primary.core.writer.write_unchecked(
             database, b"photo", b'{"file":{"id":"%b"}}' % file_id.encode()
         )
 
@@ -211,7 +211,9 @@ def test_a_node_that_is_behind_gives_nothing_stale_to_linearizable_reads(
     }
     nodes.run(0.5)
     # A worker relays some calls to its main process, which is up to date if it is the primary.
-    is_relayed = {name for name, one in nodes.asked.registry.operations.items() if not one.reads}
+    is_relayed = {
+        name for name, one in nodes.asked.core.registry.operations.items() if not one.reads
+    }
     fresh = is_relayed if role == "worker-of-primary" else ()
     assert [read for read in reads if read.read() and read.example.operation not in fresh] == []
     nodes.release_commits()

@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from msgspec import structs
 
 from nuntwist.core.pipeline import fast_path
 from nuntwist.testing import EPOCH_2026, MemoryNode, client_frame
@@ -77,7 +78,7 @@ def play(
         if not one_turn:
             node.settle()
     node.settle()
-    ops = [op[:2] + op[4:] for batch in node.oplog.read(1) for op in batch]
+    ops = [structs.replace(op, index=0, stamp=0) for batch in node.oplog.read(1) for op in batch]
     return [writer.taken(), reader.taken(), watcher.taken()], ops
 
 
@@ -121,7 +122,9 @@ def test_the_fast_path_matches_the_general_path_for_keys_with_lifetimes(
         node.clock.advance(60.0)
         left = node.page("d").call("get", pattern="*")["entries"]
         assert [entry["key"] for entry in left] == sorted(keys)
-        return responses, [op[:2] + op[4:] for batch in node.oplog.read(1) for op in batch]
+        return responses, [
+            structs.replace(op, index=0, stamp=0) for batch in node.oplog.read(1) for op in batch
+        ]
 
     hot = run()
     with without_fast_path():

@@ -85,7 +85,7 @@ def test_log_indexes_have_no_gaps_and_stamps_never_decrease(
     client.send("set a 1\nincrement n\nset b 2\nremove a\nset a 2")
     ops = [op for batch in oplog.read(0) for op in batch]
     assert [op.index for op in ops] == list(range(1, len(ops) + 1))
-    created, set_a, increment, set_b, remove, again = [op[3] for op in ops]
+    created, set_a, increment, set_b, remove, again = [op.stamp for op in ops]
     # A write on the fast path gets the same timestamp as the operation before it in its batch.
     assert created < set_a == increment == set_b < remove == again
 
@@ -374,7 +374,7 @@ def test_reads_of_removed_keys_leave_no_tombstones(node: MemoryNode) -> None:
     assert client.received() == "ok \nok \nok \nvalue <Empty>\nok \nvalue 2\nok \n"
     database = node.core.catalogue.by_name[b"d"]
     assert database.find(b"a") is None
-    assert [op.key for shard in database.shards for op in shard.values() if op[0] is None] == []
+    assert [op.key for shard in database.shards for op in shard.values() if op.value is None] == []
 
 
 def test_an_error_in_a_later_turn_ends_that_connection_alone(

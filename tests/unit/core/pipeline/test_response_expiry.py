@@ -29,11 +29,11 @@ def wait(node: MemoryNode, seconds: float = KEEP_SECONDS + CHECK_SECONDS) -> Non
 def saved(node: MemoryNode) -> dict[bytes, bytes]:
     """The keys of the idempotency tables that a snapshot or a backup would hold."""
     return {
-        key: value or b""
+        entry.key: entry.value or b""
         for database in node.core.catalogue.by_id.values()
         for shard in range(SHARDS)
-        for value, *_, key in database.entries(shard)
-        if key.startswith(RESPONSES_PREFIX)
+        for entry in database.entries(shard)
+        if entry.key.startswith(RESPONSES_PREFIX)
     }
 
 

@@ -71,7 +71,7 @@ def test_names_and_texts_follow_the_conventions() -> None:
 
 
 def test_every_counter_is_shown() -> None:
-    numbers = {f.name for f in dataclasses.fields(Counters) if f.type == "int"} - SHOWN_OTHERWISE
+    numbers = {f.name for f in dataclasses.fields(Counters) if f.type is int} - SHOWN_OTHERWISE
     assert numbers == set(EVENTS)
 
 

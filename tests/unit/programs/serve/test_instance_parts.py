@@ -73,7 +73,7 @@ def test_invalid_first_rules_abort_the_start(tmp_path: Path) -> None:
 def test_each_mistake_of_a_deployment_is_logged_once(tmp_path: Path) -> None:
     service = fake_service(tmp_path, app=str(tmp_path), app_data=str(tmp_path))
     view = Mock(primary=None, stopped=None)
-    service.node = Mock(replica_set=Mock(view=lambda: view, warnings=list))
+    service.node = Mock(core=Mock(replica_set=Mock(view=lambda: view, warnings=list)))
     InstanceWarnings(service).opened()
     with capturedLogs() as events:
         service.clock.advance(3 * instance.UNREACHABLE_CHECKS)

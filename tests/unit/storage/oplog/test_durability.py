@@ -397,7 +397,7 @@ def test_a_crash_while_records_are_written_leaves_only_whole_records(
             files.restart(power_lost=power_lost)
             log = opened(files)
             last = log.last.index
-            assert [one[2] for one in all_of(log)] in list(parts())
+            assert [one.index for one in all_of(log)] in list(parts())
             assert all_of(log) == run(1, last)
             found.add(last)
             log.append(LATER, run(last + 1, 1))

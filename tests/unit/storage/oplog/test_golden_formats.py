@@ -50,7 +50,7 @@ def test_a_recorded_log_is_read(name: str, wanted: list[LogEntry]) -> None:
     log = FileOplog(files, 7)
     log.open()
     assert [op for ops in log.read(0) for op in ops] == wanted
-    assert log.last_stamp == wanted[-1][3]
+    assert log.last_stamp == wanted[-1].stamp
     assert log.last == Position(SECOND if wanted is OPS else FIRST, len(wanted))
     found = list(read_entries(files))
     assert [one.entry for one in found if isinstance(one, Logged)] == wanted

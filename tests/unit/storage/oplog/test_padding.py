@@ -4,6 +4,7 @@ import random
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
 from nuntwist.errors import CorruptData
 from nuntwist.storage.data_directory import DiskFiles
@@ -28,7 +29,7 @@ def opened(files, **options) -> FileOplog:
 
 
 def sized(index: int, size: int):
-    return [(b"v" * size, *run(index, 1)[0][1:])]
+    return [structs.replace(run(index, 1)[0], value=b"v" * size)]
 
 
 def test_a_write_does_not_change_the_size_of_the_file(tmp_path: Path) -> None:

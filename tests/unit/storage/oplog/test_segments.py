@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
+from msgspec import structs
 from twisted.internet.defer import Deferred, execute
 from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
 from zope.interface import provider
@@ -330,13 +331,12 @@ def test_a_failure_of_the_flush_on_closing_is_logged(
     assert [event["error"] for event in warnings] == ["Input/output error"]
 
 
-def test_entries_are_plain_tuples_that_the_garbage_collector_need_not_track(
-    files: SimulatedFiles,
-) -> None:
+def test_the_garbage_collector_does_not_track_the_entries(files: SimulatedFiles) -> None:
     fill(files)
     (first, *_) = all_of(opened(files))
-    assert type(first) is tuple
-    assert [type(field) for field in first] == [bytes, int, int, int, int, int, bytes]
+    assert not gc.is_tracked(first)
+    fields = structs.astuple(first)
+    assert [type(field) for field in fields] == [bytes, int, int, int, int, int, bytes]
 
 
 # -- many segments ---------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ from functools import partial
 from unittest.mock import Mock
 
 import pytest
+from msgspec import structs
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.cluster.hard_state import NodeIdentity
@@ -37,7 +38,7 @@ def written(*values: bytes) -> tuple[SimulatedFiles, list[int]]:
     log = opened(files)
     ends = []
     for value, entry in zip(values, run(1, len(values)), strict=True):
-        log.append(EPOCH, [(value, *entry[1:])])
+        log.append(EPOCH, [structs.replace(entry, value=value)])
         ends.append(log.size)
     return files, ends
 

@@ -51,7 +51,9 @@ def test_the_log_can_be_truncated_at_every_record_and_appended_to_afterwards() -
         saved = bytes(files.contents[NAME])
         assert saved.startswith(SEGMENT_HEAD)
         assert tail.endswith(saved[16:])
-        assert [one.entries[0][2] for one in split(saved[16:], NAME)] == [*range(index + 1, ALL, 2)]
+        assert [one.entries[0].index for one in split(saved[16:], NAME)] == [
+            *range(index + 1, ALL, 2)
+        ]
         assert log.size == sum(len(files.contents[name]) for name in segments(files))
         ends.add(log.segments)
         for first in range(index + 1, index + 20, 2):

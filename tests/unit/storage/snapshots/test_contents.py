@@ -7,6 +7,7 @@ from itertools import islice, pairwise
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from nuntwist.base.log_entry import REMOVE, SET, LogEntry
 from nuntwist.interfaces import SnapshotHeader
@@ -98,7 +99,7 @@ def test_a_base_ignores_changes_that_are_made_while_it_is_written(
             remove(database, key)
         for key in (b"k%d-new" % (step * 97), b"k%d" % (step * 101), b"k%d" % (10_002 - step)):
             database.store(LogEntry(b"later", 1, 2, 2, SET, 7, key))
-    assert writer.entries() == [*sorted(entries), internal]
+    assert writer.entries() == [*sorted(entries, key=structs.astuple), internal]
 
 
 def test_the_copy_of_the_key_index_leaves_no_work_for_a_later_garbage_collection() -> None:

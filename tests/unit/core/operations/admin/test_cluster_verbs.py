@@ -55,7 +55,7 @@ def test_replicate_and_rp_act_as_ordinary_writes_on_any_node(three: MemorySet, m
     for node in three.ids:
         database = three.nodes[node].node.core.catalogue.by_name[b"d"]
         assert database.value(b"k") == b"one two"
-        assert database.find(b"k")[1] == 5  # type: ignore[index]
+        assert database.find(b"k").version == 5
         assert [database.value(key) for key in (b"n", b"l", b"m")] == [b"5", b"by rp", b"x"]
         assert database.value(b"gone") is None
     assert ask(three, client, "replicate d k 0 older") == "error Invalid version! \n"

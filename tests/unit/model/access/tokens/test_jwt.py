@@ -823,7 +823,7 @@ def test_a_full_sync_disconnects_sessions_that_were_revoked_during_the_outage() 
     pair.admin.ask(f"set-signing-keys keep {SECRET}")
     pair.connect()
     pair.run(20)
-    end = pair.secondary.node.clock.wall() + 100_000
+    end = pair.secondary.node.core.clock.wall() + 100_000
     visitor, plain, other = pair.secondary.tcp(), pair.secondary.tcp(), pair.secondary.tcp()
     assert visitor.ask(f"use-db d jwt {signed(exp=end)}") == OK
     assert plain.ask("use-db d t") == OK

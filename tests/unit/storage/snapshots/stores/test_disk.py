@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from msgspec import structs
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from nuntwist.errors import StartError, StorageUnavailable
@@ -339,11 +340,11 @@ def test_snapshots_that_cannot_be_read_stop_the_start(files: SimulatedFiles) -> 
 
 
 def test_equal_timestamps_share_one_object_after_loading(files: SimulatedFiles) -> None:
-    ops = [(*op[:3], 1 << 57, *op[4:]) for op in entries(7, 4)]
+    ops = [structs.replace(op, stamp=1 << 57) for op in entries(7, 4)]
     save_parts(opened(files), split(2), None, {0: ops[:2], 1: ops[2:]})
     _, loaded = load(opened(files))[7]
     assert loaded == ops
-    assert len({id(op[3]) for op in loaded}) == 1
+    assert len({id(op.stamp) for op in loaded}) == 1
 
 
 def test_only_changed_partitions_are_rewritten(files: SimulatedFiles) -> None:
