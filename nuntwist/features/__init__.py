@@ -2,7 +2,8 @@
 
 Each feature has one folder. Its module ``feature`` has one function, such as ``add_links(core)``,
 which registers its operations, hooks, listeners and parts. :mod:`nuntwist.server.node` calls these
-functions. A feature may use those that are listed before it.
+functions. ``links`` uses no other feature, and none uses it. The others may use those that are
+listed before them.
 
 - ``links/``    leaderless replication of a database between sites
 - ``jobs/``     the stored records of background jobs

@@ -78,8 +78,8 @@ class _Backend:
         if not isinstance(first, LogEntry | None):
             raise StartError(
                 f"The {self._label} has read a {type(first).__name__} instead of a LogEntry. Make"
-                " each entry with nuntwist.plugins.LogEntry(*row), and read its fields by name, as"
-                " in entry.value."
+                " each entry with nuntwist.plugins.LogEntry(*row). To write one, read its fields by"
+                " name, as in entry.value, or use msgspec.structs.astuple(entry)."
             )
         return entries
 

@@ -129,7 +129,7 @@ def examples_of(registry: Registry) -> list[Example]:
     for name in sorted(registry.operations.keys() - {one.operation for one in found}):
         _, *parameters = inspect.signature(registry.operations[name].run).parameters.values()
         arguments = tuple(
-            1 if parameter.annotation == "int" else KEY.encode()
+            1 if parameter.annotation is int else KEY.encode()
             for parameter in parameters
             if parameter.default is parameter.empty
         )

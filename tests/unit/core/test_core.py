@@ -4,6 +4,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from nuntwist.core.operations.writes.hooks import ChangeHooks, PlanHooks
+from nuntwist.testing import MemoryNode
 from tests.support.processes.launcher import clean_environment
 
 
@@ -16,3 +20,11 @@ def test_the_core_serves_writes_and_a_watch_while_no_feature_can_be_imported() -
         "changed k general",
         "changed-version k 1 general",
     ]
+
+
+def test_a_further_feature_cannot_displace_the_hooks_of_files_or_links() -> None:
+    writer = MemoryNode().core.writer
+    with pytest.raises(AssertionError, match="another feature"):
+        writer.use_plan_hooks(PlanHooks())
+    with pytest.raises(AssertionError, match="another feature"):
+        writer.use_change_hooks(ChangeHooks())

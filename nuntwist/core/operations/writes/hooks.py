@@ -1,7 +1,8 @@
 """The points at which a feature takes part in the writes of the general path.
 
 Each class does nothing of its own. A feature overrides its methods, and gives an instance to the
-writer before recovery.
+writer before recovery. The writer has one of each: files use the first, and links the second. The
+fast paths call neither, so ``fast_database`` must turn down each database that needs them.
 """
 
 from collections.abc import Callable, Sequence

@@ -119,11 +119,13 @@ class Writer:
     _quota_log: LogThrottle = field(default_factory=LogThrottle, init=False)
 
     def use_plan_hooks(self, hooks: PlanHooks) -> None:
-        """Let a feature take part in deciding what requests store."""
+        """Let a feature take part in deciding what requests store. Only one feature can."""
+        assert type(self.plan_hooks) is PlanHooks, "another feature has the plan hooks"
         self.plan_hooks = hooks
 
     def use_change_hooks(self, hooks: ChangeHooks) -> None:
-        """Let a feature take part in applying changes."""
+        """Let a feature take part in applying changes. Only one feature can."""
+        assert type(self.change_hooks) is ChangeHooks, "another feature has the change hooks"
         self.change_hooks = hooks
 
     def write(

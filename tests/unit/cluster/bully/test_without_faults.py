@@ -439,7 +439,7 @@ def test_a_full_sync_completes_despite_a_forced_election(
         set_.run(1.0)
         node.core.pipeline.journal.log.trim(node.core.snapshots.trimmable_index(), 0)
         set_.run(1.0)
-        assert node.oplog.first > 100
+        assert node.core.oplog.first > 100
     for place in (1, 2):
         # Delay each chunk, so that the full sync takes several seconds.
         set_.network.delays[place, 3] = (0.1, 0.2)

@@ -101,7 +101,7 @@ def test_a_database_named_twice_is_written_once() -> None:
         threads.run()
         node.settle()
     assert admin.received().endswith("ok \n")
-    assert b"k1" not in [op[6] for op in load(opened(files))[1][1]]
+    assert b"k1" not in [op.key for op in load(opened(files))[1][1]]
 
 
 def test_tidying_flushes_the_directory_before_it_removes_a_file() -> None:

@@ -50,7 +50,7 @@ class Model:
             self.database.purge(op)
 
     def listed(self) -> set[bytes]:
-        return {op.key for shard in self.database.shards for op in shard.values() if op[0]}
+        return {op.key for shard in self.database.shards for op in shard.values() if op.value}
 
 
 KEYS = st.one_of(
