@@ -11,3 +11,9 @@ lazy from nuntwist.tap import make_tac_service
 
 __version__ = "3.0.0"
 __all__ = ["LocalDatabase", "NodeConfig", "NodeService", "make_tac_service"]
+
+
+def __dir__() -> list[str]:
+    """Leave out the lazy names. Pytest imports this package in every project, and tools such as
+    freezegun read each listed attribute of every module, which would load a whole node."""
+    return [name for name in globals() if name not in __all__]

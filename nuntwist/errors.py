@@ -268,6 +268,14 @@ class StartError(NodeError):
     """The node cannot start; the text is one sentence for the operator."""
 
 
+class MissingModule(StartError, ImportError):
+    """An optional package is not installed, or this system lacks a module.
+
+    It is an ``ImportError`` too, because a lazy import raises it in any tool that reads all
+    attributes of a module, such as freezegun.
+    """
+
+
 class AddressInUse(StartError):
     """The node cannot listen on an endpoint, because another socket has its address.
 
@@ -345,6 +353,6 @@ def require_unix(what: str) -> None:
     try:
         import fcntl  # noqa: F401
     except ImportError:
-        raise StartError(
+        raise MissingModule(
             f"{what} needs Linux, macOS or WSL; on Windows itself only the client works."
         ) from None

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.interfaces import IElection, IElectionKind, IVoter
 from nuntwist.plugin_loading import verify_plugin
-from nuntwist.testing import HeapClock
+from nuntwist.testing.clock import HeapClock
 from nuntwist.testing.conformance.election_simulation import (
     COORDINATOR,
     INITIAL_END,

@@ -16,7 +16,7 @@ from nuntwist.base.log_entry import Epoch, Position
 from nuntwist.cluster.bully.election.quorum import is_quorum
 from nuntwist.cluster.peers.table import ReplicaSetOptions, Timing
 from nuntwist.interfaces import IElection, IElectionEvents, IElectionKind, IVoter
-from nuntwist.testing import HeapClock
+from nuntwist.testing.clock import HeapClock
 
 COORDINATOR: Final = 0
 """The id that stands for an outside coordinator, such as etcd, in a route."""

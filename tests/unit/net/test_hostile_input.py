@@ -78,7 +78,7 @@ class Besieged:
         ]
         delivery = pipeline.delivery
         waiting = [len(delivery._queue), len(delivery._held), len(delivery._drained)]
-        return data, sizes, waiting, node.oplog.last, len(delivery.dirty)
+        return data, sizes, waiting, node.core.oplog.last, len(delivery.dirty)
 
     def check(self) -> None:
         """Assert that the state is unchanged and the well-behaved client is still served."""

@@ -5,6 +5,7 @@ DATABASE/unfinished/ID…  what has arrived of an upload
 owner.marker             names the deployment that may delete from the store
 """
 
+import builtins
 import re
 from hashlib import sha256
 from typing import Final, Protocol
@@ -60,7 +61,7 @@ class FileStore(Protocol):
         :raise NoRoom: see :meth:`check_room`.
         """
 
-    def list(self, database: bytes, after: str = "", limit: int = 1000) -> list[str]:
+    def list(self, database: bytes, after: str = "", limit: int = 1000) -> builtins.list[str]:
         """Return the sorted ids of the first ``limit`` complete objects that follow ``after``."""
 
     def delete(self, database: bytes, file_id: str) -> None:

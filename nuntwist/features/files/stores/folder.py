@@ -5,6 +5,7 @@ Each chunk is flushed before it is acknowledged, so a client never resumes behin
 of power has destroyed, and the log never waits for one large flush.
 """
 
+import builtins
 import fcntl
 import heapq
 import os
@@ -117,7 +118,7 @@ class FolderStore:
             sync_directory(str(complete.parent))
         return True
 
-    def list(self, database: bytes, after: str = "", limit: int = 1000) -> list[str]:
+    def list(self, database: bytes, after: str = "", limit: int = 1000) -> builtins.list[str]:
         with self._errors():
             ids = _ids_in(self._root / folder_name(database))
             return heapq.nsmallest(limit, (file_id for file_id in ids if file_id > after))

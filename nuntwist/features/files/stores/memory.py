@@ -1,5 +1,7 @@
 """A file store for in-memory nodes."""
 
+import builtins
+
 from nuntwist.features.files.stores.base import MissingObject
 
 
@@ -40,7 +42,7 @@ class MemoryStore:
             self.objects[name] = bytes(self.unfinished.pop(name))
         return end
 
-    def list(self, database: bytes, after: str = "", limit: int = 1000) -> list[str]:
+    def list(self, database: bytes, after: str = "", limit: int = 1000) -> builtins.list[str]:
         ids = (file_id for name, file_id in self.objects if name == database and file_id > after)
         return sorted(ids)[:limit]
 

@@ -11,6 +11,7 @@ Blocks begin at fixed offsets, so tiny chunks cannot multiply them. An object of
 multipart upload. Either way a conditional request creates the object, so it is never replaced.
 """
 
+import builtins
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from io import BytesIO
@@ -171,7 +172,7 @@ class S3Store(Prefix):
         self.remove([staged + _UPLOAD])
         return size
 
-    def list(self, database: bytes, after: str = "", limit: int = 1000) -> list[str]:
+    def list(self, database: bytes, after: str = "", limit: int = 1000) -> builtins.list[str]:
         folder = folder_name(database) + "/"
         start = {"StartAfter": self._root + folder + after} if after else {}
         names = (name.removeprefix(folder) for name, _ in self._listing(folder, **start))

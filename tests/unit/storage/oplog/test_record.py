@@ -81,7 +81,7 @@ def test_a_record_decodes_to_the_entries_and_header_that_were_encoded(
     number, node, origin, committed = numbers
     head, found = parse(encode(Epoch(number, node), origin, ops, committed))
     assert found == ops
-    assert (head.first, head.last, head.entry_count) == (ops[0][2], ops[-1][2], len(ops))
+    assert (head.first, head.last, head.entry_count) == (ops[0].index, ops[-1].index, len(ops))
     assert (head.epoch, head.node, head.committed) == (Epoch(number, node), origin, committed)
 
 

@@ -211,7 +211,7 @@ def test_the_table_of_offsets_is_correct_after_a_truncation() -> None:
     assert places[0] == places[1]
     assert len(places[0][0]) > 200_000 // INDEX_EVERY + 400_000 // (INDEX_EVERY + 2_000)
     for after in range(399):
-        assert all_of(log, after)[0][2] == after + 1
+        assert all_of(log, after)[0].index == after + 1
 
 
 def test_a_truncation_ends_with_a_flush() -> None:
