@@ -172,7 +172,7 @@ def count_bookkeeping(patch: Patch) -> None:
 def no_totals(patch: Patch) -> None:
     """Planted bug: an increment is replicated as a ``set`` of the new sum, so concurrent increments
     are lost."""
-    patch.setattr("nuntwist.core.operations.writes.writer._added", lambda change: None)
+    patch.setattr("nuntwist.features.links.writes._added", lambda change: None)
 
 
 def no_cuts(patch: Patch) -> None:
