@@ -203,7 +203,7 @@ async def main(reactor):
         service.startService()
         children = list(service)
         try:
-            assert child.running and isinstance(service.node.oplog.original, NarrowLog)
+            assert child.running and isinstance(service.node.core.oplog.original, NarrowLog)
             assert service.ports.certificates.running
             await service.database("d").create("token")
             assert await service.database("d").call("stops") == expected

@@ -127,7 +127,7 @@ def test_on_windows_the_client_works_and_an_embedded_node_says_what_it_needs() -
         "import nuntwist.cli.app.init, nuntwist.cli.domain.command\n"
         "from nuntwist import NodeService"
     )
-    assert "StartError: A node needs Linux, macOS or WSL" in ended.stderr.splitlines()[-1]
+    assert "MissingModule: A node needs Linux, macOS or WSL" in ended.stderr
 
 
 ABANDONS_A_NODE = """
