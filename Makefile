@@ -56,6 +56,10 @@ IN_MEMORY := $(ALL_CORES) tests/unit tests/fuzz tests/simulation
 INTEGRATION := -n 3 --dist loadfile --no-loadscope-reorder tests/integration
 # Naming the files saves importing all other integration tests.
 SMOKE = $(sort $(shell grep -rlF --include='test_*.py' mark.smoke tests/integration))
+# Only these unit tests can depend on the user, the path of the checkout or the installed programs.
+WITH_FILES = $(sort $(shell grep -rlE --include='test_*.py' 'tmp_path|subprocess' tests/unit))
+# CI passes UNIT=coverage to `make test`, so that it runs the unit tests only once.
+UNIT := test-unit
 # Every part runs even if another one fails, and any failure fails the whole.
 PARTS := --no-print-directory --keep-going
 
@@ -64,7 +68,8 @@ ONLY_PYTEST := @echo "Running only the selected tests, without lint, types or co
 
 ifneq ($(strip $(TESTS)),)
 
-WITHOUT_SELECTION := lint types types-macos test-smoke test-many-cases coverage simulate fuzz stalls
+WITHOUT_SELECTION := lint types types-macos test-smoke test-with-files test-many-cases coverage \
+	simulate fuzz stalls
 ifneq ($(filter $(WITHOUT_SELECTION),$(MAKECMDGOALS)),)
 $(error TESTS works only with test-unit, test, test-long, test-system, campaign and mutate)
 endif
@@ -84,7 +89,7 @@ test: $(VENV)/.test-installed
 ifeq ($(strip $(ARGS)),)
 	@status=0; \
 	$(MAKE) $(PARTS) --jobs=2 lint types test-smoke || status=1; \
-	$(MAKE) $(PARTS) test-unit || status=1; \
+	$(MAKE) $(PARTS) $(UNIT) || status=1; \
 	exit $$status
 else
 	$(ONLY_PYTEST)
@@ -105,7 +110,7 @@ test-system: $(VENV)/.test-installed
 
 endif
 
-.PHONY: lint types types-macos test-smoke test-unit coverage test-many-cases
+.PHONY: lint types types-macos test-smoke test-with-files test-unit coverage test-many-cases
 
 lint: $(VENV)/.test-installed
 	$(BIN)/ruff check .
@@ -120,6 +125,9 @@ types-macos: $(VENV)/.test-installed
 
 test-smoke: $(VENV)/.test-installed
 	@$(PYTEST) --quiet $(SMOKE) -m smoke $(ARGS)
+
+test-with-files: $(VENV)/.test-installed
+	@$(PYTEST) --quiet $(WITH_FILES) -m "not many_cases" $(ARGS)
 
 # A line that only a random case reaches does not count as covered. The coverage of a selection of
 # the tests says nothing, so it is not measured.

@@ -6,6 +6,7 @@ import importlib
 import os
 import socket
 import tempfile
+from collections import defaultdict
 from collections.abc import Generator
 from pathlib import Path
 from typing import NoReturn
@@ -17,12 +18,13 @@ from twisted.logger import globalLogPublisher
 # This must precede the first import of a helper, so that its failed assertions show their values.
 pytest.register_assert_rewrite("tests.support")
 
-from tests.support.cases import CAMPAIGN  # noqa: E402
+from tests.support.cases import CAMPAIGN, spread  # noqa: E402
 from tests.support.log_formats import FORMAT_FAILURES  # noqa: E402
 from tests.support.processes import reaper  # noqa: E402
 from tests.support.processes.ports import free_ports  # noqa: E402
 
 _HERE = Path(__file__).parent
+_LEFT_TO_CAMPAIGN = pytest.mark.skip(reason="`make campaign` runs this case")
 
 EXAMPLES = 2_000 if CAMPAIGN else 40
 """The number of examples per Hypothesis test. Deliberately planted faults are found within 20."""
@@ -60,7 +62,22 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     if is_hypothesis_test(getattr(item, "obj", None)):
         item.add_marker(pytest.mark.many_cases)
     if item.get_closest_marker("campaign") and not CAMPAIGN:
-        item.add_marker(pytest.mark.skip(reason="`make campaign` runs this case"))
+        item.add_marker(_LEFT_TO_CAMPAIGN)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Of the selected cases of each test that is marked ``sample(N)``, skip all but N."""
+    cases_by_test = defaultdict(list)
+    for item in () if CAMPAIGN else items:
+        marker = item.get_closest_marker("sample")
+        if marker is not None and not item.get_closest_marker("campaign"):
+            cases_by_test[item.nodeid.partition("[")[0], marker.args[0]].append(item)
+    for (test, count), cases in cases_by_test.items():
+        chosen = spread(cases, count, test)
+        for case in cases:
+            if case not in chosen:
+                case.add_marker(_LEFT_TO_CAMPAIGN)
 
 
 @pytest.hookimpl(wrapper=True)

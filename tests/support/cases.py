@@ -5,7 +5,8 @@ Hypothesis tests do not use this module. Their number of examples is set in ``co
 
 import os
 import re
-from collections.abc import Callable, Iterable
+import zlib
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import pytest
@@ -28,6 +29,20 @@ def sample[T](cases: Iterable[T], most: int) -> list[T]:
     last, steps = len(found) - 1, most - 3
     places = {0, 1, last - 1, last, *(last * step // steps for step in range(1, steps))}
     return [found[place] for place in sorted(places)]
+
+
+def spread[T](cases: Sequence[T], count: int, test: str) -> list[T]:
+    """Return ``count`` cases, one from each of as many consecutive groups.
+
+    The name of the test decides which, so that each run takes the same cases, but tests with the
+    same parameters take different ones. The position moves on from group to group, so a sample of
+    two parameters has different values of both.
+    """
+    size = len(cases) // count
+    if size == 0:
+        return list(cases)
+    first = zlib.crc32(test.encode())
+    return [cases[group * size + (first + group) % size] for group in range(count)]
 
 
 def near(ends: Iterable[int], size: int) -> list[int]:

@@ -105,6 +105,7 @@ def double_click(tab: Tab) -> None:
     click_and_then(tab, "button.click()")
 
 
+@pytest.mark.sample(1)
 def test_a_double_click_sends_each_form_once(tab: Tab, dev: Dev, origin: str, email: str) -> None:
     assert tab.find("main").value_of_css_property("display") == "grid"
     double_click(tab)
@@ -127,6 +128,7 @@ def test_a_double_click_sends_each_form_once(tab: Tab, dev: Dev, origin: str, em
     assert SlowProxy.posts == ["/accounts/login/", "/accounts/login/code/", "/accounts/password/"]
 
 
+@pytest.mark.sample(1)
 def test_a_form_works_again_after_back(tab: Tab) -> None:
     tab.click(SUBMIT)
     tab.find("[name=code]")
@@ -139,6 +141,7 @@ def test_a_form_works_again_after_back(tab: Tab) -> None:
     tab.expect_text("other@a.test")
 
 
+@pytest.mark.sample(1)
 def test_a_form_works_again_after_its_navigation_was_stopped(tab: Tab) -> None:
     click_and_then(tab, "window.stop(); document.body.id = 'stopped'")
     field = tab.find("#stopped form:not([aria-busy]) [type=email]")
@@ -150,6 +153,7 @@ def test_a_form_works_again_after_its_navigation_was_stopped(tab: Tab) -> None:
     tab.expect_text("second@a.test")
 
 
+@pytest.mark.sample(1)
 def test_a_form_that_the_browser_has_refused_can_be_corrected(tab: Tab) -> None:
     field = tab.find("[name=email]")
     field.clear()

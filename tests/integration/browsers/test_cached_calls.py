@@ -35,6 +35,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
         yield node
 
 
+@pytest.mark.sample(1)
 def test_the_last_result_shows_offline_to_its_user(any_browser: Browser, node: Process) -> None:
     files = {"page.html": "<!doctype html>"}
     for name in ("nuntwist.js", "nuntwist-cache.js"):

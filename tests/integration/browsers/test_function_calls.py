@@ -93,6 +93,7 @@ def open_tab(any_browser: Browser, node: Process) -> Callable[[], Tab]:
     return open_tab
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_calls_of_a_closed_tab_run_once_and_in_order(
     open_tab: Callable[[], Tab], fault: str

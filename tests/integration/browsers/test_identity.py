@@ -134,6 +134,7 @@ def other_address(network: FaultProxy) -> str:
     return network.url.replace("127.0.0.1", "localhost")
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize(
     ("host", "version"),
     [("page", "1.1.0"), ("page", "new"), ("worker", "new"), ("forbidden", "new"), ("full", "new")],
@@ -165,6 +166,7 @@ def test_users_that_version_1_1_stored_for_different_url_lists_stay_separate(
     assert [visit(tab, "read", url) for url in lists] == users
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("host", ["lost", "worker"])
 def test_stored_writes_are_sent_when_local_storage_is_cleared_or_unavailable(
     tab: Tab, network: FaultProxy, host: str

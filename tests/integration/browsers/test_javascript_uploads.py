@@ -156,6 +156,7 @@ def test_a_cancelled_upload_frees_its_room(tab: Tab) -> None:
     assert tab.run(CANCELLED) == ["AbortError"] * 6
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("is_playing", [False, True])
 def test_a_player_continues_when_its_url_is_renewed(tab: Tab, is_playing: bool) -> None:
     assert tab.run(PLAY, is_playing) == [True, is_playing]

@@ -126,6 +126,7 @@ def test_a_failover_during_typing_loses_no_text(
             assert "updates_lost" not in tab.evaluate("errors")
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("state", ["open", "refuses"])
 def test_the_last_keystrokes_survive_pagehide(
     any_browser: Browser, files: dict[str, str], tmp_path: Path, state: str
@@ -144,6 +145,7 @@ def test_the_last_keystrokes_survive_pagehide(
         expect_synced(tab, "one two")
 
 
+@pytest.mark.sample(1)
 def test_stored_edits_that_build_on_lost_updates_are_reported_without_a_cache(
     any_browser: Browser, files: dict[str, str], tmp_path: Path
 ) -> None:

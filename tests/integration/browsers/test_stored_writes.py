@@ -122,6 +122,7 @@ def after_reload(tab: Tab, script: str = "") -> object:
     return tab.evaluate("result()")
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("fault", ["closed", "lost", "hangs", "noDeletions"])
 def test_writes_run_once_when_indexeddb_fails(tab: Tab, fault: str) -> None:
     tab.run(f"{WRITE_OFFLINE} await faults.{fault}(); await online(); await write('new');")
@@ -175,6 +176,7 @@ def test_sign_out_clears_the_journal(tab: Tab) -> None:
     assert after_reload(tab) == [None, None]
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("fault", ["hangs", "neverOpens"])
 def test_a_page_with_a_cache_starts_although_indexeddb_hangs(tab: Tab, fault: str) -> None:
     watch = "await start({ persist: true }); return new Promise((show) => db.watch(title, show));"
@@ -195,6 +197,7 @@ def test_a_write_before_indexeddb_has_opened_runs_once(tab: Tab) -> None:
     assert after_reload(tab) == [1, "early"]
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("leaving", ["reload", "away"])
 @pytest.mark.parametrize("network", ["online", "offline"])
 def test_a_write_in_pagehide_runs_once(
@@ -214,6 +217,7 @@ def test_a_write_in_pagehide_runs_once(
     assert after_reload(other) == [1, "last"]
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("is_adopted", [False, True])
 def test_a_page_restored_from_the_back_forward_cache_does_not_repeat_its_writes(
     any_browser: Browser, address: str, tab: Tab, is_adopted: bool
@@ -230,6 +234,7 @@ def test_a_page_restored_from_the_back_forward_cache_does_not_repeat_its_writes(
     assert after_reload(tab) == [1, "last"]
 
 
+@pytest.mark.sample(3)
 @pytest.mark.parametrize("last", ["open", "closed"])
 def test_writes_adopted_from_a_closed_tab_are_ordered_by_time_with_the_others(
     any_browser: Browser, address: str, tab: Tab, last: str

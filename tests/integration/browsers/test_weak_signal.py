@@ -79,6 +79,7 @@ def sign_in(tab: Tab, dev: Dev, email: str) -> None:
     tab.wait_for("!!window.start")
 
 
+@pytest.mark.sample(1)
 def test_a_page_stores_a_note_in_the_silence_and_sends_it_at_the_return(
     tab: Tab, signal: Signal
 ) -> None:
@@ -94,6 +95,7 @@ def test_a_page_stores_a_note_in_the_silence_and_sends_it_at_the_return(
     assert tab.evaluate("timeouts") == 0
 
 
+@pytest.mark.sample(1)
 def test_no_note_is_stored_as_the_guest_after_a_sign_in(
     any_browser: Browser, tab: Tab, signal: Signal, dev: Dev
 ) -> None:

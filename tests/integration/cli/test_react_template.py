@@ -129,6 +129,7 @@ def test_the_template_with_accounts_runs_on_vite(browser: Any, tmp_path: Path) -
             expect_no_leak_after_edits(ann, project)
 
 
+@pytest.mark.campaign
 def test_a_phone_signs_in_but_gets_no_secret(browser: Any, tmp_path: Path) -> None:
     address = lan_address()
     if address is None or ip_address(address).is_global:

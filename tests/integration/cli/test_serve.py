@@ -203,6 +203,7 @@ def test_one_command_restores_keys_files_and_accounts_on_a_new_volume(folder: Pa
         assert ann.photo() == "sunrise"
 
 
+@pytest.mark.campaign
 def test_a_copy_gets_a_new_secret_and_replaces_nothing(folder: Path) -> None:
     production = folder.with_name("production")
     staging = folder.with_name("staging")

@@ -103,6 +103,7 @@ def click(page: Any, name: str) -> None:
     page.get_by_role("button", name=name, exact=True).first.click()
 
 
+@pytest.mark.sample(1)
 def test_a_refused_note_comes_back_and_overwrites_nothing(
     page: Any, site: Site, network: FaultProxy
 ) -> None:
@@ -130,6 +131,7 @@ def test_a_refused_note_comes_back_and_overwrites_nothing(
     expect(page.get_by_text("Not saved: ")).to_have_count(0)
 
 
+@pytest.mark.sample(1)
 def test_notes_that_are_refused_after_a_reload_come_back(
     page: Any, site: Site, network: FaultProxy
 ) -> None:
@@ -147,6 +149,7 @@ def test_notes_that_are_refused_after_a_reload_come_back(
     assert site.texts() == ["first", "short"]
 
 
+@pytest.mark.sample(1)
 def test_a_note_stays_in_the_form_until_the_user_is_known_and_is_added_once(
     page: Any, site: Site, network: FaultProxy
 ) -> None:
@@ -166,6 +169,7 @@ def test_a_note_stays_in_the_form_until_the_user_is_known_and_is_added_once(
     assert sorted(site.texts()) == ["last", "milk", "tea"]
 
 
+@pytest.mark.sample(1)
 def test_a_page_on_a_weak_signal_says_so_and_keeps_a_note_through_a_reload(
     page: Any, site: Site, network: FaultProxy
 ) -> None:
@@ -181,6 +185,7 @@ def test_a_page_on_a_weak_signal_says_so_and_keeps_a_note_through_a_reload(
     expect(page.locator("#connection")).to_be_empty()
 
 
+@pytest.mark.sample(1)
 def test_all_of_500_notes_are_reachable_and_the_own_can_be_deleted(page: Any, site: Site) -> None:
     open_with_a_note(page, site)
     ((key, first),) = site.db.query("notes/*").items()
@@ -206,6 +211,7 @@ def test_all_of_500_notes_are_reachable_and_the_own_can_be_deleted(page: Any, si
     wait_until(lambda: site.texts() == ["newer"] * 499, "the deletion")
 
 
+@pytest.mark.sample(1)
 @with_accounts
 def test_a_list_that_cannot_load_older_notes_offers_them_and_ends_with_its_right(
     page: Any, site: Site, network: FaultProxy
@@ -242,6 +248,7 @@ def test_a_list_that_cannot_load_older_notes_offers_them_and_ends_with_its_right
     expect(more).to_be_hidden()
 
 
+@pytest.mark.sample(1)
 @with_accounts
 def test_a_sign_in_and_a_sign_out_ask_before_they_discard_text(
     page: Any, site: Site, network: FaultProxy
@@ -279,6 +286,7 @@ def test_a_sign_in_and_a_sign_out_ask_before_they_discard_text(
     assert site.texts() == ["first", "typed"]
 
 
+@pytest.mark.sample(1)
 @with_accounts
 def test_a_deletion_that_fails_is_explained_and_can_be_repeated(page: Any, site: Site) -> None:
     page.on("dialog", lambda dialog: dialog.accept())
@@ -299,6 +307,7 @@ def test_a_deletion_that_fails_is_explained_and_can_be_repeated(page: Any, site:
     assert site.texts() == []
 
 
+@pytest.mark.sample(1)
 def test_a_draft_without_a_user_id_goes_to_the_last_user_and_to_no_other(
     page: Any, site: Site
 ) -> None:
@@ -345,6 +354,7 @@ def leave_text_behind(page: Any, site: Site, network: FaultProxy, email: str) ->
     sign_out_elsewhere(page)
 
 
+@pytest.mark.sample(1)
 @with_accounts
 def test_an_open_page_forgets_the_text_of_a_user_who_is_signed_out(
     page: Any, site: Site, network: FaultProxy
@@ -358,6 +368,7 @@ def test_an_open_page_forgets_the_text_of_a_user_who_is_signed_out(
     expect_no_trace(page, "secret")
 
 
+@pytest.mark.sample(1)
 @with_accounts
 def test_a_page_that_loads_shows_no_draft_until_it_knows_the_user(
     page: Any, site: Site, network: FaultProxy
@@ -380,6 +391,7 @@ def test_a_page_that_loads_shows_no_draft_until_it_knows_the_user(
     expect_no_trace(page, "secret")
 
 
+@pytest.mark.sample(1)
 def test_text_of_an_unknown_user_does_not_outlive_the_page(
     page: Any, site: Site, network: FaultProxy
 ) -> None:
@@ -395,6 +407,7 @@ def test_text_of_an_unknown_user_does_not_outlive_the_page(
     expect_no_trace(page, "secret")
 
 
+@pytest.mark.sample(1)
 def test_text_that_is_typed_during_the_start_overwrites_no_draft(
     page: Any, site: Site, network: FaultProxy
 ) -> None:
@@ -412,6 +425,7 @@ def test_text_that_is_typed_during_the_start_overwrites_no_draft(
     expect(page.get_by_label(NOTE)).to_have_value("newer")
 
 
+@pytest.mark.sample(1)
 @with_accounts
 def test_the_password_link_is_shown_only_if_it_opens_the_form(page: Any, site: Site) -> None:
     page.goto(site.dev.url)
@@ -428,6 +442,7 @@ def test_the_password_link_is_shown_only_if_it_opens_the_form(page: Any, site: S
     expect(page.get_by_role("link", name="Password")).to_be_hidden()
 
 
+@pytest.mark.sample(1)
 @with_accounts
 def test_a_phone_fits_the_account_and_learns_of_its_deletion(page: Any, site: Site) -> None:
     page.set_viewport_size({"width": 320, "height": 640})

@@ -33,6 +33,7 @@ CASES = {
 }
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(("rules", "shown"), CASES.values(), ids=CASES)
 def test_the_examples_work_when_pasted(console: Console, rules: str | None, shown: str) -> None:
     address = url(console.node)

@@ -301,6 +301,7 @@ def test_the_position_of_each_json_syntax_error_is_found(console: Console) -> No
     assert found == [text.index("^") for text in cases]
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     "text",
     [

@@ -38,6 +38,7 @@ def answer(page: Any, button: str) -> None:
     expect(question(page)).to_have_count(0)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(("view", "params", "opener", "label"), FIELDS)
 def test_back_and_a_reload_ask_first(
     stored: Stored, view: str, params: str, opener: str | None, label: str

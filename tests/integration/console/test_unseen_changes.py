@@ -58,6 +58,7 @@ def test_each_action_of_the_editor_applies_to_the_opened_version(stored: Stored)
     assert stored.client.get("k") == "theirs"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("value", ["opened", "theirs"])
 def test_a_new_ttl_applies_to_the_opened_version(stored: Stored, value: str) -> None:
     stored.client.set("k", "opened")
@@ -92,6 +93,7 @@ def test_a_further_change_behind_the_warning_must_be_acknowledged_too(stored: St
     assert stored.client.get("k") == {}
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_first_change_shown", [True, False])
 def test_a_key_that_keeps_changing_is_overwritten_by_the_second_click(
     stored: Stored, is_first_change_shown: bool
@@ -129,6 +131,7 @@ def test_a_key_that_keeps_changing_is_removed_by_one_further_click(stored: Store
     assert stored.client.get("k") is None
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("is_ephemeral", "choice"), [(False, "after"), (True, "never")])
 def test_a_key_that_had_a_lifetime_is_created_again_only_with_a_chosen_ttl(
     stored: Stored, is_ephemeral: bool, choice: str
@@ -150,6 +153,7 @@ def test_a_key_that_had_a_lifetime_is_created_again_only_with_a_chosen_ttl(
     assert (stored.client.expires_at("k") is None) == (choice == "never")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("button", ["Overwrite with mine", "Create it again"])
 def test_overwriting_replaces_only_the_value_that_the_warning_shows(
     stored: Stored, button: str
@@ -214,6 +218,7 @@ def test_a_selection_is_not_removed_if_a_key_changes_before_the_confirmation_ope
     assert stored.client.count("*") == 3
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("value", [1, 2])
 def test_a_row_that_changes_after_its_tick_must_be_ticked_again(stored: Stored, value: int) -> None:
     stored.client.set_many({"a": 1, "b": 1})
@@ -236,6 +241,7 @@ def test_a_row_that_changes_after_its_tick_must_be_ticked_again(stored: Stored, 
     assert stored.client.count("*") == 0
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("width", [1360, PHONE["width"]])
 def test_remove_all_never_takes_the_place_of_the_button_for_a_selection(
     stored: Stored, width: int
@@ -255,6 +261,7 @@ def test_remove_all_never_takes_the_place_of_the_button_for_a_selection(
     assert is_beside or is_above
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("where", ["", "n%3D1"])
 def test_remove_all_keeps_the_keys_that_are_written_after_its_count(
     stored: Stored, where: str
@@ -304,6 +311,7 @@ def test_newer_rules_are_shown_before_they_are_replaced(stored: Stored) -> None:
     assert stored.admin.get_rules(stored.name) == "# mine"
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("opener", "button"),
     [("Permissions", "Save permissions"), ("New token", "Replace token"), ("Remove ann", "Remove")],
@@ -354,6 +362,7 @@ def test_a_list_stays_current_under_a_resting_pointer(stored: Stored) -> None:
     expect(page.locator("td").get_by_text("ann", exact=True)).to_be_visible()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("name", "permissions"), [("ann", "everything"), ("all", "r a")])
 def test_a_refused_new_user_leaves_nothing_behind(
     stored: Stored, name: str, permissions: str

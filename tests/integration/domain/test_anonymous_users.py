@@ -3,6 +3,8 @@
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from nuntwist.client import connect
 from nuntwist.local_password import ensure_password, password_file
 from tests.support.browsers.browser import SECONDS, browser, pytestmark
@@ -34,6 +36,7 @@ FORMER_PAGE = """async () => {
 }"""
 
 
+@pytest.mark.campaign
 def test_the_page_moves_more_keys_than_its_rate_allows_at_once(
     browser: Any, tmp_path: Path
 ) -> None:

@@ -66,6 +66,7 @@ def write_until_refused(phone: Database, has_written: threading.Event) -> None:
             has_written.set()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("who", ["guest", "account", "admin", "account after a failure"])
 def test_a_page_that_writes_during_the_deletion_leaves_nothing(
     dev: Dev, laptop: httpx.Client, folder: Path, who: str

@@ -170,6 +170,7 @@ def by_directory_and_postgresql(original: Original) -> Served:
     return by_postgresql(original)
 
 
+@pytest.mark.campaign
 @pytest.mark.skipif(WEED is None, reason="SeaweedFS is not installed")
 @pytest.mark.parametrize(
     "make_copy",

@@ -155,6 +155,7 @@ def check_deadline(
         warnings.warn(f"attempt {attempt} was late: {figures}", BusyMachineWarning, stacklevel=1)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(("role", "fault"), ALL_ROWS if CAMPAIGN else SAMPLE_ROWS)
 def test_pages_resume_after_a_fault(lab: Lab, role: str, fault: str) -> None:
     check_deadline(f"{role} {fault}", lambda: run_row(lab, role, fault))

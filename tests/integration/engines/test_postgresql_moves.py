@@ -123,6 +123,7 @@ def test_the_runbook_moves_an_application(app: Application) -> None:
     app.check_serves("first")
 
 
+@pytest.mark.campaign
 def test_a_dump_that_was_restored_under_a_running_instance_is_repaired(app: Application) -> None:
     new = app.other_server()
     app.shell('pg_dump --file=dump.sql "$OLD_URL"', new)
@@ -143,6 +144,7 @@ def test_a_dump_that_was_restored_under_a_running_instance_is_repaired(app: Appl
     app.check_serves("first")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("finding", ["still has them", "has seen only heartbeats"])
 def test_an_instance_and_its_accounts_return_from_a_stale_server(
     app: Application, finding: str

@@ -46,6 +46,7 @@ def primary(stack: ExitStack, engine: str, directory: Path, **other: str) -> Pro
     return node
 
 
+@pytest.mark.sample(1)
 def test_a_node_without_a_disk_starts_from_a_checkpoint(engine: str, tmp_path: Path) -> None:
     with ExitStack() as stack:
         first = primary(stack, engine, tmp_path / "first", NUN_MAX_OP_LOG_SIZE="8MiB")
@@ -67,6 +68,7 @@ def test_a_node_without_a_disk_starts_from_a_checkpoint(engine: str, tmp_path: P
         no_trace_of_trouble(first.log + second.log)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_the_data_of_a_node_survives_an_emptied_engine(is_restarted: bool, tmp_path: Path) -> None:
     with ExitStack() as stack:
@@ -126,6 +128,7 @@ def test_the_guide_recovers_a_node_with_a_worker_and_an_uncommitted_write(tmp_pa
         assert old.log.count("accepts clients") == 1
 
 
+@pytest.mark.sample(1)
 def test_a_node_with_another_password_exits_unless_it_has_the_previous_secret(
     engine: str, tmp_path: Path
 ) -> None:

@@ -132,6 +132,7 @@ def test_two_users_draw_drag_and_see_each_other(browser: Any, db: TemporaryDatab
     assert warnings == []
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("step", range(2, 9))
 def test_the_canvas_works_after_each_step(browser: Any, db: TemporaryDatabase, step: int) -> None:
     text = GUIDE.read_text().partition(f"\n## {step + 1}. ")[0]
@@ -268,6 +269,7 @@ def low_rate(db: TemporaryDatabase) -> None:
     db.set_rules(RULES.replace('"10000/minute"', '"15/second"'))
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("count", [50, 300])
 def test_a_selection_moves_as_one(canvas: Canvas, warnings: list[str]) -> None:
     grab(canvas.ann)
@@ -350,6 +352,7 @@ def test_a_newcomer_follows_a_drag_and_a_closed_tab_leaves_nothing_displaced(
     canvas.expect_shown(newcomer, 0, 0)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("outage", ["whole drag", "half of the drag", "until a reload"])
 def test_a_drag_survives_an_outage(canvas: Canvas, outage: str) -> None:
     if outage != "half of the drag":
@@ -419,6 +422,7 @@ def test_a_second_undo_does_not_restore_what_another_user_has_deleted(canvas: Ca
     assert len(stored(canvas.db)) == 49
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("count", [6, 50, 300])
 def test_a_deletion_leaves_no_ghost_and_can_be_undone(canvas: Canvas, warnings: list[str]) -> None:
     canvas.ann.keyboard.press("Delete")

@@ -4,6 +4,8 @@ import re
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.browsers.browser import browser as browser  # a fixture
 from tests.support.browsers.browser import expect
 from tests.support.browsers.browser import pytestmark as pytestmark
@@ -52,6 +54,7 @@ def create(project: Path, *options: str) -> None:
     add_nuntwist(project)
 
 
+@pytest.mark.campaign
 def test_vitest_and_jest_run_the_examples_of_the_guide(tmp_path: Path) -> None:
     project = tmp_path / "project"
     create(project)
@@ -96,6 +99,7 @@ def expect_only_the_page_to_be_cached(browser: Any, project: Path) -> None:
         expect(page.get_by_role("status")).to_contain_text("Trying again")
 
 
+@pytest.mark.campaign
 def test_the_worker_of_vite_plugin_pwa(browser: Any, tmp_path: Path) -> None:
     project = tmp_path / "project"
     create(project, "--accounts")

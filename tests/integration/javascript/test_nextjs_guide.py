@@ -114,6 +114,7 @@ def keep_a_note(browser: Any, origin: str, code_for: Codes) -> None:
         assert page.url == f"{origin}/accounts/login"
 
 
+@pytest.mark.campaign
 def test_development(browser: Any, project: Path) -> None:
     node_port, port = free_ports(2)
     variables = next_variables(node_port)

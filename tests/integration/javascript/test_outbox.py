@@ -688,6 +688,7 @@ ROOM = """window.seen = [];
 GREETING = 'await start("up"); await db.set("messages/@/1", "hello"); await drained();'
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     "script",
     [

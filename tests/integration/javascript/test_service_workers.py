@@ -75,6 +75,7 @@ def server(request: pytest.FixtureRequest) -> Iterator[ScriptServer]:
         server.shutdown()
 
 
+@pytest.mark.sample(1)
 def test_a_slow_or_broken_download_shows_the_copy(browser: Any, server: ScriptServer) -> None:
     with browser.new_page() as page:
         page.set_default_timeout(SECONDS * 1000)

@@ -45,6 +45,7 @@ def page(browser: Any) -> Iterator[Any]:
         yield context.new_page()
 
 
+@pytest.mark.sample(1)
 def test_a_new_note_is_shown_while_older_notes_cannot_load(page: Any, dev: Dev) -> None:
     notes = page.get_by_role("listitem")
     with closing(FaultProxy(dev.port)) as network:

@@ -13,6 +13,7 @@ from tests.support.processes.ports import free_ports
 from tests.support.processes.replica_set import Nodes
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("dialer", ["node", "set"])
 def test_a_link_over_tls_survives_a_failover(dialer: str, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "authority")

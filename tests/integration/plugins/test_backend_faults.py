@@ -59,6 +59,7 @@ def path(tmp_path: Path) -> str:
     return f"{ROOT}:{tmp_path}"
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("settings", "sentence"),
     [

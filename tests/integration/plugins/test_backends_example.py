@@ -64,6 +64,7 @@ LATER = """in_thread=lambda *call: __import__("twisted.internet.task").internet.
     __import__("twisted.internet.reactor").internet.reactor, 0, *call)"""
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "change",
     [
@@ -101,6 +102,7 @@ SAVE_EPOCH = """        if not voter.save_epoch(Epoch(state.number, 0)):
 """
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("test", "changes", "finding"),
     [
@@ -131,6 +133,7 @@ def test_a_suite_finds_a_breach_of_the_central_rule(
     assert finding in run_suites(tmp_path, "-k", test, changes=changes)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("suite", "right", "wrong", "finding"),
     [

@@ -137,6 +137,7 @@ def connect_to_process(urls: list[str], *, pid: int, port: int) -> Database:
     pytest.fail("the process accepts no connection")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["replica set", "workers", "nats"])
 def test_pending_calls_and_running_jobs_survive_a_killed_primary(tmp_path: Path, kind: str) -> None:
     has_workers = kind == "workers"
@@ -173,6 +174,7 @@ def test_pending_calls_and_running_jobs_survive_a_killed_primary(tmp_path: Path,
             no_trace_of_trouble(node.log)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["replica set", "nats"])
 def test_a_bank_with_jobs_stays_exact_through_a_kill_and_a_pause(tmp_path: Path, kind: str) -> None:
     transfers: list[tuple[int, int, int, int]] = []

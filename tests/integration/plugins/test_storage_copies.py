@@ -56,6 +56,7 @@ def failed_start(node: Process) -> str:
     return output
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("has_signal", [True, False])
 def test_a_copy_writes_only_to_a_location_of_its_own(
     original: Process, copy: Process, has_signal: bool
@@ -86,6 +87,7 @@ def test_a_copy_writes_only_to_a_location_of_its_own(
     assert snapshots_of(original) == before
 
 
+@pytest.mark.campaign
 def test_a_copy_refuses_the_snapshots_that_its_original_has_written_since(
     original: Process, copy: Process
 ) -> None:
@@ -123,6 +125,7 @@ def test_a_moved_node_resumes_its_snapshots_when_it_is_declared(copy: Process) -
     assert "value moved" in copy.start().post("use-db d tok;get k")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("damage", ["damaged", "truncated", "deleted"])
 def test_a_repair_keeps_what_the_snapshots_of_the_plugin_have(
     original: Process, damage: str
@@ -144,6 +147,7 @@ def test_a_repair_keeps_what_the_snapshots_of_the_plugin_have(
     assert "value original" in original.start().post("use-db d tok;get k")
 
 
+@pytest.mark.campaign
 def test_a_repair_offers_the_log_if_that_has_more_than_the_snapshots(original: Process) -> None:
     original.start().create("e")
     original.post("use-db e tok;set k only-in-the-log")
@@ -159,6 +163,7 @@ def test_a_repair_offers_the_log_if_that_has_more_than_the_snapshots(original: P
     assert "value only-in-the-log" in original.start().post("use-db e tok;get k")
 
 
+@pytest.mark.campaign
 def test_the_copy_of_an_application_refuses_the_location_of_its_original(original: Process) -> None:
     backup = original.directory / "backup"
     variables = original.variables | {"NUN_DBS_DIR": str(original.data)}
@@ -173,6 +178,7 @@ def test_the_copy_of_an_application_refuses_the_location_of_its_original(origina
     assert nun_db(*restore, **variables)[0] == 0
 
 
+@pytest.mark.campaign
 def test_a_restore_on_a_new_volume_needs_a_new_location(original: Process) -> None:
     backup = original.directory / "backup"
     variables = original.variables | {"NUN_DBS_DIR": str(original.data)}
@@ -198,6 +204,7 @@ def test_a_restore_on_a_new_volume_needs_a_new_location(original: Process) -> No
     assert "value original" in original.start().post("use-db d tok;get k")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("test_writes", "has_whole_log"), [(2, True), (2, False), (30, False)], ids=str
 )

@@ -356,6 +356,7 @@ def test_hostile_note_updates_and_messages_do_not_break_the_page(
         assert row.bounding_box()["height"] < ann.viewport_size["height"]
 
 
+@pytest.mark.campaign
 def test_the_user_chooses_which_text_to_keep_when_a_restore_resets_a_note(
     public: Path, open_page: Open, tmp_path: Path
 ) -> None:
@@ -592,6 +593,7 @@ def with_accounts(public: Path, tmp_path_factory: pytest.TempPathFactory) -> Pat
     return project
 
 
+@pytest.mark.campaign
 def test_with_accounts_a_sign_in_and_a_sign_out_ask_before_they_discard_a_draft(
     with_accounts: Path, browser: Any
 ) -> None:
@@ -619,6 +621,7 @@ def test_with_accounts_a_sign_in_and_a_sign_out_ask_before_they_discard_a_draft(
         expect(page.get_by_label("Your name")).to_have_value("")
 
 
+@pytest.mark.campaign
 def test_with_accounts_an_interrupted_deletion_can_be_finished(
     with_accounts: Path, open_page: Open
 ) -> None:
@@ -735,6 +738,7 @@ input.dispatchEvent(new Event("change", { bubbles: true }));
 """
 
 
+@pytest.mark.sample(1)
 def test_an_image_is_shown_in_every_browser(
     public: Path, any_browser: Browser, tmp_path: Path
 ) -> None:

@@ -34,6 +34,7 @@ def test_an_idle_page_is_measured(browser: Any, node: Node) -> None:
         assert IdlePage(browser, node, watches=10, opened=opened).idle() > 0
 
 
+@pytest.mark.campaign
 @pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
 def test_each_scenario_in_node_js_is_measured(node: Node) -> None:
     revision = Revision(ROOT, node)

@@ -152,6 +152,7 @@ def test_pytest_finds_the_fixture(nuntwist_db):
 """
 
 
+@pytest.mark.campaign
 def test_the_conformance_suites_and_the_fixture_need_only_pytest(
     programs: Path, tmp_path: Path
 ) -> None:

@@ -319,6 +319,7 @@ ENTRANCES: dict[Callable[[str, Case], Any], Iterable[str]] = {
 """The kinds of write that each entrance has."""
 
 
+@pytest.mark.sample(12)
 @pytest.mark.parametrize(
     ("entrance", "kind"),
     [(entrance, kind) for entrance, kinds in ENTRANCES.items() for kind in sorted(kinds)],

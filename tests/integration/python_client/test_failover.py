@@ -79,6 +79,7 @@ def test_no_increment_is_lost_or_repeated_and_each_watch_ends_with_the_final_sta
         print(f"{KILLS} kills: {state}")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
 @pytest.mark.parametrize("has_balancer", [False, True], ids=["several URLs", "load balancer"])
 def test_all_clients_leave_a_primary_whose_machine_is_lost(

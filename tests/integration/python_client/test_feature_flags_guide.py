@@ -175,6 +175,7 @@ def test_the_service_and_the_page_follow_the_commands_of_the_guide(
         service.wait_for(DEFAULTS)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", SERVICES)
 def test_a_service_starts_before_the_node_and_survives_a_fork_and_an_outage(
     kind: str, node: Process, tmp_path: Path

@@ -133,6 +133,7 @@ def nodes(kind: dict[str, str], start: Start, tmp_path: Path) -> Iterator[Nodes]
         yield Nodes(members[0], members[1], reader, end)
 
 
+@pytest.mark.sample(1)
 def test_clients_of_a_reader_and_of_its_worker_can_do_everything(nodes: Nodes) -> None:
     direct, of_reader, of_worker = nodes.client(nodes.first), nodes.of_reader(), nodes.of_worker()
     for sender, receiver in permutations((direct, of_reader, of_worker), 2):
@@ -171,6 +172,7 @@ def test_clients_of_a_reader_and_of_its_worker_can_do_everything(nodes: Nodes) -
     assert list(direct.query("heard/*")) == [f"heard/{nodes.reader.pid}"]
 
 
+@pytest.mark.sample(1)
 def test_watches_and_ephemeral_keys_survive_a_failover_and_a_killed_worker(nodes: Nodes) -> None:
     direct, of_reader, of_worker = nodes.client(nodes.second), nodes.of_reader(), nodes.of_worker()
     of_reader.set("online/reader", 1, ephemeral=True)

@@ -46,6 +46,7 @@ def restart_with(node: Process, release: Path) -> None:
     wait_until(lambda: fetch(node, "/readyz")[0] == 200, "the restarted node")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.skipif(shutil.which("node") is None, reason="Node.js is not installed")
 @rolling_changes
 def test_a_change_of_the_release_node_by_node_loses_no_write_call_or_job(

@@ -151,6 +151,7 @@ def board(servers: Servers) -> Iterator[Board]:
         yield Board(servers, stack)
 
 
+@pytest.mark.sample(1)
 def test_votes_that_change_many_live_queries_cause_no_election(
     board: Board, servers: Servers
 ) -> None:

@@ -155,6 +155,7 @@ def test_a_failed_offline_restore_leaves_the_old_data(server: FullServer) -> Non
         assert server.get("note") == "new"
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("has_committed", [False, True])
 def test_a_stop_ends_the_server_and_the_next_start_finishes_the_restore(
     tmp_path: Path, has_committed: bool
@@ -201,6 +202,7 @@ def test_a_signal_does_not_take_the_private_node_from_its_restore(
             process.kill()
 
 
+@pytest.mark.campaign
 def test_a_restore_has_the_memory_limit_of_the_node(tmp_path: Path) -> None:
     server = FullServer(tmp_path)
     # This leaves 13 MiB for data, 7 beside an application process, and 4 beside accounts.

@@ -206,6 +206,7 @@ def test_only_the_node_that_replaces_another_needs_its_accounts(container: Conta
         assert "got the snapshots" in server.ready().log
 
 
+@pytest.mark.campaign
 def test_replaced_data_that_came_from_s3_outlasts_the_volume(
     container: Container, s3: Seaweed
 ) -> None:
@@ -238,6 +239,7 @@ def test_replaced_data_that_came_from_s3_outlasts_the_volume(
     assert str(objects_under(s3.client, container.root)).count("/data.nun") == 2
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("state", "message"),
     [
