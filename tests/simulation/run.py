@@ -108,10 +108,9 @@ class Run:
 
     def _logged(self, event: Mapping[str, Any]) -> None:
         failure = event.get("log_failure")
-        # With an external log engine, a disk failure may also raise LogFailed in the coroutine that
-        # reads from the engine. Ignore that error, because a real process would already have
-        # exited.
-        if failure is not None and not (self.plan.has_engine and failure.check(LogFailed)):
+        # A disk failure may raise LogFailed inside a Deferred, as in a periodic task. Ignore that
+        # error, because a real process would already have exited.
+        if failure is not None and not failure.check(LogFailed):
             self._unhandled.append(failure.getTraceback())
 
     def _all(self) -> None:

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from nuntwist.base.log_entry import SET, Epoch, LogEntry
 from nuntwist.config import NodeConfig
+from nuntwist.errors import LogFailed
 from nuntwist.interfaces import Received
 from nuntwist.model.catalogue import Catalogue
 from nuntwist.testing import HeapClock
@@ -299,6 +300,16 @@ def test_an_error_that_is_only_logged_is_a_failure(monkeypatch: pytest.MonkeyPat
     failure = simulate(1, replace(SHORT, seconds=0.5)).failure
     assert failure is not None
     assert "an unhandled error" in failure
+
+
+def test_an_error_after_a_real_process_would_have_exited_is_no_failure(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def logs(self: Run) -> None:
+        Logger().failure("it is logged", Failure(LogFailed("Input/output error")))
+
+    monkeypatch.setattr(Run, "_read_all", logs)
+    assert simulate(1, replace(SHORT, seconds=0.5)).failure is None
 
 
 def test_states_are_compared_in_every_run() -> None:
