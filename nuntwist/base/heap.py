@@ -20,6 +20,8 @@ from typing import Any, Final
 
 LARGE_BLOCK: Final = 4 << 20
 """The size from which a freed block of memory is returned to the system at once."""
+SMALL_BLOCK: Final = 128 << 10
+"""The same size on the smallest machines, where memory matters more than those system calls."""
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 
@@ -34,17 +36,18 @@ def tune_heap() -> None:
     # The middle generation stays near 100,000 objects, because visiting 400,000 takes over 100 ms.
     # With the defaults, full collections also take over 100 ms while 7,000 clients connect.
     gc.set_threshold(20_000, 4, 200)
-    _release_large_blocks()
+    release_blocks_from(LARGE_BLOCK)
     freeze_heap()
 
 
-def _release_large_blocks() -> None:
+def release_blocks_from(size: int) -> None:
     """Fix the thresholds of glibc's allocator. By default they rise to the largest block that was
-    freed, so each thread that has run scrypt would keep its 16 MiB."""
+    freed, so each thread that has run scrypt would keep its 16 MiB. Only the owner of the process
+    may call this."""
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None and sys.platform == "linux":
-        mallopt(_M_MMAP_THRESHOLD, LARGE_BLOCK)
-        mallopt(_M_TRIM_THRESHOLD, 2 * LARGE_BLOCK)
+        mallopt(_M_MMAP_THRESHOLD, size)
+        mallopt(_M_TRIM_THRESHOLD, 2 * size)
 
 
 def freeze_heap() -> None:

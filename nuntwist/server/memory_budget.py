@@ -74,9 +74,10 @@ SOCKET_UNSENT: Final = 16 * KIB
 SOCKET_RECEIVE: Final = 128 * KIB
 TINY_BELOW: Final = 128 * MIB
 """The free memory below which receive buffers are halved. Each request that waits fills one."""
-HALF_OUTPUT_BELOW: Final = 96 * MIB
-"""The free memory below which the pools for output are halved, so that the 16 MiB of a login fit
-while they are full. They still hold four values of the maximum size each."""
+SMALLEST_BELOW: Final = 96 * MIB
+"""The free memory below which the pools for output are halved, and freed buffers go back to the
+system at once, so that the 16 MiB of a login fit. Each pool still holds four of the largest
+values."""
 
 _FULL: Final = Limits()
 _logger = Logger()
@@ -120,14 +121,19 @@ class MemoryBudget:
         return self.free < TIGHT_BELOW
 
     @property
+    def is_smallest(self) -> bool:
+        """Whether the machine is of the smallest size; see ``SMALLEST_BELOW``."""
+        return self.free < SMALLEST_BELOW
+
+    @property
     def unsent_output(self) -> int:
         """The unsent output of all sessions."""
-        return self.sessions // 2 if self.free < HALF_OUTPUT_BELOW else self.sessions
+        return self.sessions // 2 if self.is_smallest else self.sessions
 
     @property
     def unread_responses(self) -> int:
         """The responses that all connections have yet to read."""
-        return self.buffers // 2 if self.free < HALF_OUTPUT_BELOW else self.buffers
+        return self.buffers // 2 if self.is_smallest else self.buffers
 
     @property
     def client_pools(self) -> int:

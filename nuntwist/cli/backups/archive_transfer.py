@@ -182,8 +182,10 @@ def _warn_if_not_current(node: RemoteNode) -> None:
 
 
 def _pieces(node: RemoteNode, number: str) -> Iterator[bytes]:
+    # A WebSocket runs one command at a time, so more would only take memory beside a full node.
+    count = AT_ONCE if node.connection is None else 1
     while True:
-        response = node.send(";".join([f"backup-read {number}"] * AT_ONCE))
+        response = node.send(";".join([f"backup-read {number}"] * count))
         for part in response.split("\n;"):
             if part.rstrip("\n") == "backup-end":
                 return
