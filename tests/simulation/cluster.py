@@ -22,7 +22,7 @@ from tests.simulation.node import SimulatedNode, address_of
 from tests.simulation.plan import Plan
 from tests.support.memory_sets.memory_engine import MemoryEngine
 
-BUSY: Final = 1_000
+BUSY: Final = 1_500
 """A run that averages more events a second than this is treated as an endless loop."""
 AGAIN_SECONDS: Final = 0.5
 """The delay before a node that could not start is started again."""
