@@ -4,12 +4,12 @@ A program builds a node with ``NodeService(NodeConfig(...))``; see docs/guide/em
 names are imported when they are first used, so that ``import nuntwist`` does not load Twisted.
 """
 
+from nuntwist.base.version import __version__ as __version__
 lazy from nuntwist.composition import NodeService
 lazy from nuntwist.config import NodeConfig
 lazy from nuntwist.model.plugin_arguments.local_database import LocalDatabase
 lazy from nuntwist.tap import make_tac_service
 
-__version__ = "3.0.0"
 __all__ = ["LocalDatabase", "NodeConfig", "NodeService", "make_tac_service"]
 
 

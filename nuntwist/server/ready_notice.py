@@ -11,9 +11,9 @@ from typing import Final, override
 
 from twisted.logger import Logger
 
-from nuntwist import __version__
 from nuntwist.base.clock import IClock
 from nuntwist.base.lifecycle import Timer
+from nuntwist.base.version import __version__
 from nuntwist.server.notify import READY
 from nuntwist.server.service_parts import ServicePart
 

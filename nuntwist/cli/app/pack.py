@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from nuntwist import __version__
+from nuntwist.base.version import __version__
 from nuntwist.cli.app.options import folder_argument
 from nuntwist.cli.output import CliError, say
 

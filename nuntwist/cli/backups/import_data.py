@@ -22,10 +22,10 @@ from typing import Any, Final
 import click
 from msgspec import Raw
 
-from nuntwist import __version__
 from nuntwist.base.limits import Limits
 from nuntwist.base.log_entry import LogEntry
 from nuntwist.base.text import NotText
+from nuntwist.base.version import __version__
 from nuntwist.cli.admin import warn_of_rules
 from nuntwist.cli.backups.archive_files import file_errors, reading, temporary_file
 from nuntwist.cli.backups.archive_options import (

@@ -10,8 +10,8 @@ from datetime import UTC, datetime
 
 from twisted.internet.defer import Deferred
 
-from nuntwist import __version__
 from nuntwist.base.log_entry import NO_EPOCH, LogEntry, stamp_milliseconds
+from nuntwist.base.version import __version__
 from nuntwist.core.commit.journal import Journal
 from nuntwist.model.catalogue import ADMIN_NAME, Catalogue
 from nuntwist.model.database import SERVER_PREFIXES, SHARDS, StoredDatabase

@@ -16,8 +16,8 @@ from twisted.web.client import Agent, HTTPConnectionPool
 from twisted.web.http_headers import Headers
 from twisted.web.iweb import IResponse
 
-from nuntwist import __version__
 from nuntwist.base.clock import cancel_timer
+from nuntwist.base.version import __version__
 from nuntwist.model.access.tokens.openid import FetchError, may_follow
 
 FETCH_SECONDS: Final = 5.0

@@ -20,9 +20,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from nuntwist import __version__
 from nuntwist.base.file_access import Files, Handle, InThread
 from nuntwist.base.log_entry import ADMIN_ID, LogEntry
+from nuntwist.base.version import __version__
 from nuntwist.errors import CorruptData, StartError, StorageUnavailable
 from nuntwist.interfaces import ISnapshotWriter, IStorage, SnapshotHeader
 from nuntwist.storage.archive_format import ArchiveHead, ArchiveReader, ArchiveWriter, DatabaseHead
