@@ -92,7 +92,7 @@ class Attacker:
 
 @pytest.fixture
 def node() -> MemoryNode:
-    return MemoryNode(policy=PolicySettings(input_total=LIMIT))
+    return MemoryNode(policy=PolicySettings(input_total=LIMIT, unread_total=LIMIT))
 
 
 def run(node: MemoryNode, senders: Sequence[Sender | Attacker], seconds: float) -> None:
