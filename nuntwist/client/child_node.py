@@ -28,7 +28,7 @@ START_SECONDS: Final = 60.0
 ROUTINE_LINE: Final = re.compile(
     r"\S+ (info +(nuntwist|twisted|log_legacy)[.:]"
     r"|(debug|info|warn) +(autobahn|nuntwist\.audit)[.:]"
-    r"|warn +nuntwist\.(app\.folder|operations\.admin\.rules))"
+    r"|warn +nuntwist\.(app\.folder|core\.operations\.admin\.rules))"
 )
 """The lines of the server log that are of no use to the developer of an application, or that the
 parent reports itself."""

@@ -62,7 +62,7 @@ class DiskStorage:
         self,
         files: Files,
         in_thread: InThread,
-        copy: BucketCopy | None = None,
+        copy: "BucketCopy | None" = None,  # noqa: UP037  # Sphinx evaluates annotations.
         rng: random.Random | None = None,
     ) -> None:
         self.files = files
