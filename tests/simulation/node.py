@@ -78,7 +78,7 @@ class _ObservedOplog(FileOplog):
     observer: Callable[[int, bytes], None] | None = None
     _listener: Written | None = None
 
-    @property
+    @property  # type: ignore[explicit-override]  # Mypy misses it on a property with a setter.
     @override
     def written(self) -> Written | None:
         return self._listener if self.observer is None else self._tell_both
