@@ -30,8 +30,8 @@ def test_it(nuntwist_db, number):
     nuntwist_db.set("key", number)
     ours = {name.split(".")[1] for name in sys.modules if name.startswith("nuntwist.")}
     assert ours == {"base", "client", "local_password", "pytest_plugin"}
-    shared = {name for name in sys.modules if "nuntwist.base." in name}
-    assert shared == {"nuntwist.base.addresses", "nuntwist.base.text", "nuntwist.base.tls"}
+    shared = {name.split(".")[2] for name in sys.modules if "nuntwist.base." in name}
+    assert shared == {"addresses", "text", "tls", "version"}
     assert "twisted" not in sys.modules
     with open("urls", "a") as urls:
         print(nuntwist_db.url, file=urls)
@@ -41,7 +41,7 @@ import sys
 
 def test_it():
     ours = {name for name in sys.modules if name.startswith(("nuntwist", "msgspec", "twisted"))}
-    assert ours == {"nuntwist", "nuntwist.pytest_plugin"}
+    assert ours == {"nuntwist", "nuntwist.base", "nuntwist.base.version", "nuntwist.pytest_plugin"}
 """
 WAITING = """
 import sys
