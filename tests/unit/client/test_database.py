@@ -297,7 +297,7 @@ def test_the_client_imports_neither_twisted_nor_the_server() -> None:
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True).stdout
     parts = {".".join(name.split(".")[:2]) for name in loaded.split()}
     shared = {name for name in loaded.split() if name.startswith("nuntwist.base.")}
-    assert shared == {"nuntwist.base.addresses", "nuntwist.base.text", "nuntwist.base.tls"}
+    assert shared == {f"nuntwist.base.{name}" for name in ("addresses", "text", "tls", "version")}
     assert {part for part in parts if part.startswith(("nuntwist.", "twisted", "autobahn"))} == {
         "nuntwist.base",
         "nuntwist.client",
