@@ -143,7 +143,7 @@ campaign: $(VENV)/.test-installed
 simulate: $(VENV)/.run-installed
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS) $(ARGS)
 
-# Fuzzes the targets in TARGET one after the other, or all of them by default; see docs/test-suite.md.
+# Fuzzes the targets in TARGET one after the other, or all of them by default; see CONTRIBUTING.md.
 fuzz: $(VENV)/.fuzz-installed
 	$(BIN)/python -m tests.fuzz run $(TARGET) --seconds $(SECONDS_EACH)
 

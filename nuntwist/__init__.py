@@ -1,6 +1,6 @@
 """nuntwist: a real-time, replicated, in-memory key-value database on Twisted.
 
-A program builds a node with ``NodeService(NodeConfig(...))``; see docs/guide/embed.md. These
+A program builds a node with ``NodeService(NodeConfig(...))``; see docs/guide/twistd.md. These
 names are imported when they are first used, so that ``import nuntwist`` does not load Twisted.
 """
 

@@ -116,11 +116,10 @@ NOT_CAUGHT_UP: Final = Error(
     b"unavailable: this node has not caught up with its replica set",
     retry=True,
 )
-MAJORITY_RUNBOOK: Final = '"Permanent loss of a majority" in docs/operations/replica-runbooks.md'
 NO_MAJORITY: Final = Error(
     ErrorKind.UNAVAILABLE,
-    b"unavailable: a majority of the replica set is missing: start those nodes, or see "
-    + MAJORITY_RUNBOOK.encode(),
+    b"unavailable: a majority of the replica set is missing: start those nodes, or see"
+    b" nun-db status",
     retry=True,
 )
 ISOLATED_COPY: Final = Error(

@@ -1,1 +1,1 @@
-"""The tests of nuntwist; docs/test-suite.md describes the folders."""
+"""The tests of nuntwist; CONTRIBUTING.md describes the folders."""

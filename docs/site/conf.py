@@ -19,7 +19,6 @@ root_doc = "docs/index"
 _UNLISTED = [
     "deploy/README.md",
     "examples/*/README.md",
-    "benchmarks/missed-targets.md",
     "benchmarks/results.md",
     "tests/recorded/*/README.md",
 ]

@@ -23,6 +23,7 @@ In reading order:
 - ``tls``: creates the context for a TLS connection of the standard library.
 - ``postgresql``: reads the URL of PostgreSQL, and connects to it.
 - ``quotes``: recognises the quotes that Docker leaves in environment variables.
+- ``manual``: finds the pages of the manual that messages name.
 - ``version``: the number of this release.
 - ``service_links``: recognises the environment variables that Kubernetes sets for services.
 """

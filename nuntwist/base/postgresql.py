@@ -22,6 +22,8 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.errors import ConnectionTimeout
 
+from nuntwist.base.manual import manual
+
 RESPONSE_SECONDS: Final = 5.0
 """The timeout of the statements that set up or check a connection."""
 CONNECT_SECONDS: Final = 2
@@ -49,8 +51,8 @@ SHARED_SESSIONS: Final = (
 NO_RESPONSE: Final = (
     "it does not respond, waits for its standby, or is a pooler without a free connection"
 )
-MORE_CONNECTIONS: Final = (
-    "Allow more connections in PostgreSQL, or use fewer (docs/reference/instances.md#connections)"
+MORE_CONNECTIONS: Final = "Allow more connections in PostgreSQL, or use fewer; see " + manual(
+    "operations/instances.md", "Connections"
 )
 # libpq reports no SQLSTATE for a failed connection attempt, so only the text identifies the cause.
 _NO_FREE_CONNECTION: Final = re.compile(

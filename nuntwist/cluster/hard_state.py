@@ -18,6 +18,7 @@ from msgspec import MsgspecError, Raw, Struct, field, json, structs
 
 from nuntwist.base.file_access import Files
 from nuntwist.base.log_entry import NO_EPOCH, Epoch
+from nuntwist.base.manual import manual
 from nuntwist.errors import StartError
 from nuntwist.storage.data_directory import NEW, write_durably
 
@@ -29,7 +30,7 @@ COPY = "copy"
 UNSETTLED = (
     "the data directory was copied or moved, so this node writes no snapshots to S3 or to a plugin,"
     " uses no links, and at a new address contacts no member. If the original is gone for good, run"
-    " nun-db declare moved; otherwise run nun-db declare copy (docs/reference/copies.md)"
+    f" nun-db declare moved; otherwise run nun-db declare copy ({manual('operations/staging.md')})"
 )
 
 

@@ -26,6 +26,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock, cancel_timer
+from nuntwist.base.manual import manual
 from nuntwist.base.metrics import Counters
 from nuntwist.core.protocol.calls.call import Call
 from nuntwist.core.sessions.session import Session
@@ -168,7 +169,8 @@ class SlowSteps(Service):
                 _logger.warn(
                     "a slow step blocked the node for {seconds:.2f} s (CPU time {processor:.2f} s,"
                     " garbage collection {collecting:.2f} s): {request}, in {stack};"
-                    " see docs/reference/monitoring.md#slow-steps",
+                    " see {page}",
+                    page=manual("operations/monitoring.md", "Slow steps"),
                     seconds=running,
                     processor=cpu_seconds,
                     collecting=interval.collecting,

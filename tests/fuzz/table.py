@@ -1,4 +1,4 @@
-"""The table of all fuzz targets. See docs/test-suite.md."""
+"""The table of all fuzz targets. See CONTRIBUTING.md."""
 
 from typing import Final
 

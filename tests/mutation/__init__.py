@@ -1,1 +1,1 @@
-"""Mutation testing: `make mutate`, which docs/test-suite.md describes."""
+"""Mutation testing: `make mutate`, which CONTRIBUTING.md describes."""

@@ -9,7 +9,7 @@ no acknowledged write is missing, and that the responses are linearizable
 
 Each simulated process has a *place*: a number that identifies its host in the simulated network.
 
-``python -m tests.simulation`` runs many seeds, or repeats one that has failed (docs/test-suite.md).
+``python -m tests.simulation`` runs many seeds, or repeats one that has failed (CONTRIBUTING.md).
 
 Read ``run`` first, which has the steps of a run. Then read:
 

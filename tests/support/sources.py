@@ -1,3 +1,12 @@
 """The files from which the package is built."""
 
-SOURCES = ("nuntwist", "twisted", "pyproject.toml", "constraints.txt", "README.md", "LICENSE")
+SOURCES = (
+    "nuntwist",
+    "twisted",
+    "docs",
+    "pyproject.toml",
+    "setup.py",
+    "constraints.txt",
+    "README.md",
+    "LICENSE",
+)

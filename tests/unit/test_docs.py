@@ -69,7 +69,7 @@ SOURCE_FILES = [
 
 @pytest.mark.parametrize(
     "page",
-    ["docs/architecture.md", "docs/test-suite.md", "benchmarks/README.md", "CONTRIBUTING.md"],
+    ["docs/architecture.md", "benchmarks/README.md", "CONTRIBUTING.md"],
 )
 def test_files_that_are_named_without_their_folder_exist(page: str) -> None:
     names = SHORT_PATH.findall((ROOT / page).read_text())
@@ -131,7 +131,7 @@ def test_fixed_limits_are_those_of_the_code() -> None:
 
 
 def test_the_limits_of_queries_are_those_of_the_code() -> None:
-    guide, limits = (ROOT / "docs/reference/queries.md").read_text(), Limits()
+    guide, limits = (ROOT / "docs/guide/queries.md").read_text(), Limits()
     both = (
         f"| {limits.windows:,}, each of {MAX_IN_WINDOW:,} keys |",
         f"| {limits.indexes:,}, with {limits.index_total >> 20} MiB in total, and {OF_KEY} that",
@@ -151,7 +151,7 @@ def test_the_documented_classic_sessions_match_the_node(part: int, least: int) -
         # The document assumes that this data exists.
         node.post("auth admin password; create-db shop shop-token")
         node.post("use-db shop shop-token; set-safe stock 2 12")
-    text = (ROOT / "docs/reference/classic.md").read_text().split("## Users and permission")[part]
+    text = (ROOT / "docs/reference/commands.md").read_text().split("## Users and permission")[part]
     sessions = re.findall(r"^```session (\w+)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     assert len(sessions) > least
     for who, lines in sessions:
@@ -349,7 +349,7 @@ def test_the_readme_leads_to_every_document() -> None:
 
 
 def test_the_reference_of_embedding_lists_each_keyword_that_differs_from_its_variable() -> None:
-    text = (ROOT / "docs/reference/embedding.md").read_text()
+    text = (ROOT / "docs/guide/twistd.md").read_text()
     for setting in SETTINGS:
         if setting.field != setting.variable.removeprefix("NUN_").lower():
             assert f"| `{setting.variable}` | `{setting.field}` |" in text
@@ -372,7 +372,7 @@ def test_python_in_the_documents_runs(tmp_path: Path, monkeypatch: pytest.Monkey
     # classic.md creates this file with a shell command before its Python example.
     Path("board.secret").write_text("0c6b1f0f6f5b4a0fbd3d0a9b7e3c1d52\n")
     # These need nodes, so tests of their own run them.
-    names = "python", "redis", "sites", "nextjs-server", "feature-flags", "web-frameworks"
+    names = "python", "redis", "sites", "nextjs", "feature-flags", "web-frameworks"
     guides = [ROOT / f"docs/guide/{name}.md" for name in names]
     elsewhere = ROOT / "README.md", *guides
     tac_names = "guide/twistd", "guide/plugins", "reference/embedding"

@@ -1,4 +1,4 @@
-"""docs/dependencies.md lists the private names of libraries that the package uses."""
+"""docs/architecture.md lists the private names of libraries that the package uses."""
 
 import inspect
 import pkgutil
@@ -73,7 +73,7 @@ def used_names(module: ModuleType) -> set[str]:
 
 def listed_rows() -> list[tuple[str, str, str]]:
     """Return the package, the names and the modules of each row of the table."""
-    section = (ROOT / "docs/dependencies.md").read_text().split("## Private names")[1]
+    section = (ROOT / "docs/architecture.md").read_text().split("## Private names")[1]
     return re.findall(r"^\| (\w+) \| (`_.*?) \| (.*?) \|", section, re.MULTILINE)
 
 

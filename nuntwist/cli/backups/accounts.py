@@ -21,6 +21,7 @@ import click
 
 from nuntwist.accounts.config import DATA_FILES, SECRET_FILE, SQLITE_FILE, PostgresLocation
 from nuntwist.base.flushing import flush_to_disk, sync_directory
+from nuntwist.base.manual import manual
 from nuntwist.cli.accounts import store
 from nuntwist.cli.backups.archive_files import file_errors, reading, temporary_directory, writing
 from nuntwist.cli.output import CliError, printable, remark, say, shown
@@ -32,7 +33,7 @@ lazy from nuntwist.accounts.transfer import export_accounts, import_accounts
 
 SAME_SECRET: Final = (
     "The accounts keep their secret, so this server can sign in as any user of the server that made"
-    " the backup; for a test server, follow docs/operations/staging.md instead."
+    f" the backup; for a test server, follow {manual('operations/staging.md')} instead."
 )
 """What each restore of accounts prints, unless it makes a copy."""
 _CHUNK_BYTES: Final = 1 << 20

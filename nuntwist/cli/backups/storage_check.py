@@ -20,6 +20,7 @@ from typing import Any, Final
 lazy from twisted.internet.defer import execute
 
 from nuntwist.base.log_entry import ADMIN_ID, NO_EPOCH, stamp_milliseconds
+from nuntwist.base.manual import manual
 from nuntwist.cli.backups.archive_files import file_errors, temporary_directory
 from nuntwist.cli.output import CliError, printable
 from nuntwist.cluster.hard_state import FILE_NAME, HardState, NodeIdentity
@@ -35,7 +36,7 @@ lazy from nuntwist.plugin_loading import find_plugin
 lazy from nuntwist.storage.snapshots.stores.kinds import S3, make_copy
 
 _PROGRAM: Final = (sys.executable, "-P", "-m", "nuntwist.cli.backups.storage_check")
-_RECIPE: Final = '"Restore a lost volume" in docs/operations/lost-volume.md'
+_RECIPE: Final = manual("operations/lost-volume.md", "Restore a lost volume")
 _CHECKER_ID: Final = 1
 """The node id that a plugin sees. It may store the id, so a repeated check needs the same one."""
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from nuntwist.accounts.config import PENDING, SQLITE_FILE, has_own_directory
 from nuntwist.base.addresses import is_postgresql
+from nuntwist.base.manual import manual
 from nuntwist.cli.accounts.extra import require_postgres_extra
 from nuntwist.cli.output import CliError, printable
 from nuntwist.config import NodeConfig
@@ -47,6 +48,6 @@ def _refuse_single_node_data(directory: Path) -> None:
                 f"NUN_OPLOG is set, but {directory} has the data of a single node. Keep that"
                 " directory: run it without NUN_OPLOG, and move the data with nun-db backup-app and"
                 " restore-app. Give the instance another NUN_DBS_DIR"
-                " (docs/operations/instances.md)."
+                f" ({manual('operations/instances.md')})."
             )
         )

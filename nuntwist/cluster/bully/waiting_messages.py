@@ -11,9 +11,9 @@ from twisted.logger import Logger, LogLevel
 from nuntwist.base.addresses import in_short, is_worker_address
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.bully.membership.discovery import Discovery
+from nuntwist.cluster.bully.membership.outsiders import MAJORITY_RUNBOOK
 from nuntwist.cluster.bully.membership.restoration import RUNBOOK
 from nuntwist.cluster.bully.replication.secondary import Secondary
-from nuntwist.errors import MAJORITY_RUNBOOK
 
 DELAY: Final = 5.0
 """Seconds that a node must be without a primary, or out of sync, before it logs the reason. An

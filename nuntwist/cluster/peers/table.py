@@ -21,6 +21,7 @@ from twisted.logger import Logger
 
 from nuntwist.base.addresses import in_short
 from nuntwist.base.clock import IClock
+from nuntwist.base.manual import manual
 from nuntwist.cluster.peers.handshake import Peer
 from nuntwist.model.access.rule_compatibility import LACKS_BUCKET, NEW_SETTINGS
 
@@ -33,7 +34,7 @@ as using a copied data directory. The delay avoids a false report after a restar
 process's connection lingers briefly."""
 ONE_IS_A_COPY: Final = (
     "One of the two data directories is a copy. Stop the copy, and restart the original if it is"
-    " the refused one. To use the copy, see docs/reference/copies.md"
+    f" the refused one. To use the copy, see {manual('operations/staging.md')}"
 )
 
 
@@ -135,7 +136,8 @@ class ConnectionTable(dict[int, PeerConnection]):
         if is_due:
             self._logger.error(
                 "node id {node:016x} is in use by {first}, and {second} uses it, too, so it is"
-                " refused. " + ONE_IS_A_COPY,
+                " refused. {advice}",
+                advice=ONE_IS_A_COPY,
                 node=copy.node,
                 first=in_short(first),
                 second=in_short(copy.address),

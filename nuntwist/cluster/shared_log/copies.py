@@ -18,6 +18,7 @@ from typing import Final
 
 from twisted.logger import Logger
 
+from nuntwist.base.manual import manual
 from nuntwist.cluster.peers.table import Peers
 from nuntwist.cluster.read_index import ReadIndexReply, ReadIndexRequest
 from nuntwist.cluster.shared_log.follower import Follower
@@ -142,7 +143,8 @@ class CopyCheck:
             self.is_stale = True
             _logger.error(
                 "{reason}. This node forwards no writes and does not become primary until its"
-                " engine has those commits; see docs/operations/engine-runbooks.md",
+                " engine has those commits; see {runbooks}",
+                runbooks=manual("operations/engine-runbooks.md"),
                 reason=str(STALE),
             )
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from twisted.logger import Logger
 
 from nuntwist.base.clock import IClock
+from nuntwist.base.manual import manual
 from nuntwist.cluster.shared_log.entries import timed
 from nuntwist.core.commit.replica_set import UnavailableReason
 from nuntwist.errors import EngineUnavailable
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 LOST: Final = "the engine has lost acknowledged writes"
 REMEDY: Final = (
     "Recover them with nun-db backup-app or backup from a node that still has them, or give them up"
-    " with nun-db accept-loss; see docs/operations/engine-runbooks.md"
+    f" with nun-db accept-loss; see {manual('operations/engine-runbooks.md')}"
 )
 HAS_WRITES: Final = UnavailableReason(
     LOST, "this node still has them, so keep it running", is_stalled=True

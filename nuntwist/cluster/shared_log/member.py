@@ -29,6 +29,7 @@ from twisted.python.failure import Failure
 from nuntwist.base.addresses import NOWHERE, in_short, node_address
 from nuntwist.base.clock import IClock
 from nuntwist.base.log_entry import Epoch, stamp_milliseconds
+from nuntwist.base.manual import manual
 from nuntwist.cluster.hard_state import NodeIdentity
 from nuntwist.cluster.peers.frames import PeerMessage
 from nuntwist.cluster.peers.table import PeerConnection, Peers, ReplicaSetOptions
@@ -87,8 +88,8 @@ TRANSITIONS: Final = 100
 OTHER_LOG: Final = (
     "the log in the engine is not the one of this node ({}). This node may have the only copy of"
     " its data, so keep its data directory, and back it up with nun-db backup-app or backup while"
-    " the node runs. Then check NUN_OPLOG and NUN_SET_NAME; docs/operations/engine-runbooks.md says"
-    " how to continue with either the data of this node or that of the engine"
+    " the node runs. Then check NUN_OPLOG and NUN_SET_NAME; {} says how to continue with either the"
+    " data of this node or that of the engine"
 )
 _logger = Logger()
 
@@ -326,7 +327,7 @@ class SharedLogMember:
                 self._leave("the replica set has another secret")
                 self.expelled.callback(str(error))
             except Contradiction as error:
-                self._leave(OTHER_LOG.format(error))
+                self._leave(OTHER_LOG.format(error, manual("operations/engine-runbooks.md")))
             except (StorageUnavailable, OSError) as error:
                 # The reason is sent to clients, so it must not contain a file path.
                 self._disk_fails(getattr(error, "strerror", None) or str(error))

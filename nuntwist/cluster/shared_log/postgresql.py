@@ -41,6 +41,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from zope.interface import implementer
 
+from nuntwist.base.manual import manual
 from nuntwist.base.postgresql import (
     SHARED_SESSIONS,
     PostgresConnection,
@@ -71,7 +72,8 @@ NEW_SERVER: Final = "PostgreSQL has restarted or failed over"
 ABOVE_HEAD: Final = (
     "the log has entries above its head, as after a dump was restored under running nodes. Those"
     " entries are not lost. Keep the nodes running, and repair the table nuntwist_heads with the"
-    " statement in docs/operations/engine-runbooks.md#if-a-log-has-entries-above-its-head"
+    " statement of "
+    + manual("operations/engine-runbooks.md", "If a log has entries above its head")
 )
 FIND_ABOVE_HEAD: Final = """
 SELECT 1 FROM (SELECT %s::text AS name) wanted

@@ -15,6 +15,7 @@ An entry of release 1.0.0 has no verifier and admits every node; the next primar
 
 from typing import Final
 
+from nuntwist.base.manual import manual
 from nuntwist.cluster.shared_log.entries import EngineEntry
 from nuntwist.errors import StartError
 from nuntwist.model.access.tokens.secrets import derive
@@ -24,15 +25,16 @@ VERIFIER_BYTES: Final = 8
 log. It is short because every entry carries one."""
 COPY_ADVICE: Final = (
     "To make a copy that can run, use nun-db backup-app on the original, and restore-app under a"
-    " new NUN_SET_NAME; without an application, use backup and restore (docs/operations/staging.md)"
+    " new NUN_SET_NAME; without an application, use backup and restore"
+    f" ({manual('operations/staging.md')})"
 )
 OTHER_SECRET: Final = (
     "The replica set in the engine has another secret than this node, which therefore stops. If the"
     " engine's data was copied from another installation, do not use the secret of that one."
     f" {COPY_ADVICE}. A new installation needs its own NUN_OPLOG or NUN_SET_NAME. Only if the node"
     " belongs to this replica set, give it the same NUN_CLUSTER_SECRET, or the same NUN_USER and"
-    " NUN_PWD where that is not set; docs/operations/engine-runbooks.md says how to change the"
-    " secret."
+    f" NUN_PWD where that is not set; {manual('operations/engine-runbooks.md')} says how to change"
+    " the secret."
 )
 
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 from twisted.logger import Logger
 from twisted.plugin import getPlugins
 
+from nuntwist.base.manual import manual
 from nuntwist.errors import StartError
 from nuntwist.features.plugins.commands import Command
 from nuntwist.interfaces import IApplication, IChangeListener, ICommandProvider, IWriteValidator
@@ -32,7 +33,7 @@ def find_plugins(names: Sequence[str]) -> list[Any]:
                 f" NUN_PLUGINS asks for; there are: {', '.join(sorted(installed)) or 'none'}."
                 " A plugin is an instance in a module of twisted/plugins, of a class with"
                 " @implementer(IPlugin, ...). A storage, a log or an election has its own setting"
-                " (docs/reference/plugins.md)."
+                f" ({manual('reference/plugins.md')})."
             )
     return [installed[name] for name in names]
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import override
 
 from nuntwist.accounts.config import SQLITE_FILE
+from nuntwist.base.manual import manual
 from nuntwist.errors import StartError
 from nuntwist.model.access.rules.parser import rules_of
 from nuntwist.model.database import RULES_KEY
@@ -39,8 +40,8 @@ class AccountsCheck(ServicePart):
                 f"The keys have returned from S3, but there are no accounts in {self._directory},"
                 " so all users would get new ids and lose their keys. Restore the accounts from a"
                 f" backup, with ACCOUNTS_DATA={shlex.quote(self._directory)} nun-db accounts"
-                " restore BACKUP/accounts.zip (docs/operations/lost-volume.md). To begin without"
-                f" the former accounts, create {needed} as {kind}."
+                f" restore BACKUP/accounts.zip ({manual('operations/lost-volume.md')}). To begin"
+                f" without the former accounts, create {needed} as {kind}."
             )
 
     def _has_inherited_users(self) -> bool:

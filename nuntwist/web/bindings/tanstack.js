@@ -1,4 +1,4 @@
-// A collection for TanStack DB. types/tanstack.d.ts documents it; see also docs/guide/tanstack.md.
+// A collection for TanStack DB. types/tanstack.d.ts documents it; see also docs/guide/react.md.
 
 import { keepWatching } from "./watching.js";
 import { failure, invalid } from "../errors.js";

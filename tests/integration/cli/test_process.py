@@ -305,7 +305,7 @@ def test_start_with_invalid_options_prints_one_sentence(words: tuple[str, ...], 
 def test_the_documented_scripts_for_users_and_permissions_work(
     start: Start, tmp_path: Path
 ) -> None:
-    reference = ROOT / "docs/reference/classic.md"
+    reference = ROOT / "docs/reference/commands.md"
     scripts = blocks(reference, "sh", "Permissions for the token of the database")
     scripts += blocks(reference, "sh", "Signed tokens")
     node = start()

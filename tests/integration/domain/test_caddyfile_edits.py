@@ -16,7 +16,7 @@ from tests.support.documents import ROOT
 from tests.support.processes.harness import LIMIT, Process
 from tests.support.processes.ports import free_ports
 
-DOMAIN_REFERENCE = (ROOT / "docs/reference/domain.md").read_text()
+DOMAIN_REFERENCE = (ROOT / "docs/operations/domain.md").read_text()
 NEXTJS_GUIDE = (ROOT / "docs/guide/nextjs.md").read_text()
 (NEXTJS_LINES,) = re.findall(r"(?s)```caddyfile\n(.*?)```", NEXTJS_GUIDE)
 CDN = "127.0.0.9"

@@ -1,4 +1,4 @@
-"""Instances heal themselves when a host fails. docs/reference/instances.md has the results."""
+"""Instances heal themselves when a host fails. docs/operations/instances.md has the results."""
 
 import itertools
 import json

@@ -133,7 +133,7 @@ def test_a_dump_that_was_restored_under_a_running_instance_is_repaired(app: Appl
     assert "nuntwist_heads_pkey" in app.shell('psql --file=dump.sql "$NEW_URL"', new)
 
     status, output = nun_db("accept-loss", **app.settings)
-    assert (status, "#if-a-log-has-entries-above-its-head" in output) == (1, True), output
+    assert (status, "If a log has entries above its head" in output) == (1, True), output
     assert app.serve("second").wait_for("entries above its head").process.wait(LIMIT) == 1
 
     repair = block(RUNBOOKS, "sql", "If a log has entries above its head")

@@ -30,7 +30,7 @@ const hooks = {
   useStatus: () => (useStatus(closing) === "online" ? "online" : undefined),
   useProblem: () => useProblem(troubled),
   useAccount: () => useAccount(accounts).email,
-  // The hook of TanStack DB needs `useUser` beside it, as docs/reference/react.md says.
+  // The hook of TanStack DB needs `useUser` beside it, as docs/guide/react.md says.
   useLiveQuery() {
     useUser(db);
     return useLiveQuery((query) => query.from({ messages })).data[0]?.text;

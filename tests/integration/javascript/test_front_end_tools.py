@@ -15,7 +15,7 @@ from tests.support.npm import add_nuntwist, install, run
 from tests.support.processes.command_line import nun_db
 from tests.support.processes.dev import Dev
 
-TESTING = ROOT / "docs/guide/front-end-tests.md"
+TESTING = ROOT / "docs/guide/testing.md"
 URL_IN_THE_MANUAL = "http://127.0.0.1:3013"
 BABEL_CONFIG = (
     'module.exports = { presets: [["@babel/preset-env", { targets: { node: "current" } }]] };'

@@ -28,7 +28,7 @@ from tests.support.processes.harness import clean_environment, wait_until
 from tests.support.processes.ports import free_ports
 
 GUIDE = ROOT / "docs/guide/nextjs.md"
-SERVER_GUIDE = ROOT / "docs/guide/nextjs-server.md"
+SERVER_GUIDE = ROOT / "docs/guide/nextjs.md"
 NEXT = "node_modules/.bin/next"
 RECORD_STATES = """
 globalThis.statuses = [];

@@ -196,8 +196,8 @@ def guide(project: Path, node: Process) -> Path:
     guide.mkdir()
     examples = [
         *blocks(ROOT / "docs/guide/react.md", "tsx"),
-        *blocks(ROOT / "docs/guide/tanstack.md", "tsx"),
-        block(ROOT / "docs/reference/react.md", "tsx", "Server-side rendering"),
+        *blocks(ROOT / "docs/guide/react.md", "tsx"),
+        block(ROOT / "docs/guide/react.md", "tsx", "Server-side rendering"),
     ]
     for code in examples:
         name = code.partition("\n")[0].removeprefix("// ")

@@ -76,6 +76,6 @@ def test_the_commands_print_what_the_guide_says(tmp_path: Path) -> None:
         ) as response:
             served = set(re.findall(r"^nuntwist_link_\w+", response.read().decode(), re.MULTILINE))
         assert served == set(
-            re.findall(r"nuntwist_link_\w+", (ROOT / "docs/reference/sites.md").read_text())
+            re.findall(r"nuntwist_link_\w+", (ROOT / "docs/guide/sites.md").read_text())
         )
         no_trace_of_trouble(harbor.log + ship.log)

@@ -104,6 +104,17 @@ def test_the_installation_has_all_files_of_the_javascript_client(
     assert joined.returncode == 0, joined.stderr
 
 
+def test_a_message_names_a_page_of_the_installed_manual(programs: Path, tmp_path: Path) -> None:
+    command = "env", "NUN_NOTHING_LIKE_THIS=1", programs / "twistd", "-n", "nundb"
+    page = Path(run(*command, cwd=tmp_path).stderr.partition(" see ")[2].removesuffix(".\n"))
+    assert page.is_relative_to(programs.parent)
+    assert page.read_text() == (ROOT / "docs/reference/settings.md").read_text()
+    manual = page.parents[1]
+    installed = {path.relative_to(manual) for path in manual.rglob("*.*")}
+    assert installed == {path.relative_to(ROOT / "docs") for path in ROOT.glob("docs/**/*.md")}
+    assert str(manual / "index.md") in run(programs / "nun-db", "--help", cwd=tmp_path).stdout
+
+
 def test_twistd_explains_the_options(programs: Path, tmp_path: Path) -> None:
     explained = run(programs / "twistd", "nundb", "--help", cwd=tmp_path)
     assert explained.returncode == 0, explained.stderr

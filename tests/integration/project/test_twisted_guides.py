@@ -61,9 +61,7 @@ def test_the_guide_to_twistd(tmp_path: Path) -> None:
         run(tmp_path, """nun-db call -d app roll '{"sides": 6}'""")
 
     tac = block(guide, "python", "Run it from a .tac file")
-    own_observer = block(
-        ROOT / "docs/reference/embedding.md", "python", "Use your own log observer"
-    )
+    own_observer = block(ROOT / "docs/guide/twistd.md", "python", "Use your own log observer")
     (tmp_path / "node.tac").write_text(tac.replace("\nmake_tac", f"\n{own_observer}make_tac"))
     try:
         run(tmp_path, "twistd --pidfile node.pid -y node.tac")

@@ -20,7 +20,7 @@ from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/files.md"
-RECIPES = Path(__file__).parents[3] / "docs/reference/file-recipes.md"
+RECIPES = Path(__file__).parents[3] / "docs/guide/files.md"
 RULES = "\n".join([*blocks(GUIDE, "toml"), *blocks(RECIPES, "toml")])
 THUMBNAILS = block(RECIPES, "python", "Thumbnails")
 OTHER_EXAMPLES = [example for example in blocks(RECIPES, "python") if example != THUMBNAILS]

@@ -1,7 +1,7 @@
 """The history of a real replica set is linearizable, whatever happens to its nodes and network.
 
 The write concern is ``majority``, and reads are linearizable. ``NUNTWIST_HISTORY_SEED`` repeats the
-random choices of a run (see docs/test-suite.md).
+random choices of a run (see CONTRIBUTING.md).
 """
 
 import os

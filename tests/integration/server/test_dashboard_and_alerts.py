@@ -93,7 +93,7 @@ def test_each_alert_has_a_test_and_is_documented() -> None:
     alerts = {rule["alert"] for rule in GROUP["rules"]}
     tests = yaml.safe_load((DEPLOY / "alerts.test.yml").read_text())["tests"]
     assert {case["alertname"] for test in tests for case in test["alert_rule_test"]} == alerts
-    page = (ROOT / "docs/reference/monitoring.md").read_text()
+    page = (ROOT / "docs/operations/monitoring.md").read_text()
     assert set(re.findall(r"`(Nuntwist\w+)`", page)) == alerts
 
 

@@ -1,6 +1,6 @@
 """A node that is killed repeatedly at random moments keeps every acknowledged write.
 
-``docs/test-suite.md`` explains how the test works, and how to repeat or prolong a run.
+``CONTRIBUTING.md`` explains how the test works, and how to repeat or prolong a run.
 """
 
 import os

@@ -6,5 +6,5 @@ In reading order:
 - ``pages``     the application, and the signed-in pages that keep using it
 - ``ledger``    finds lost and doubled writes
 
-docs/test-suite.md shows how to use the lab for an experiment.
+CONTRIBUTING.md shows how to use the lab for an experiment.
 """

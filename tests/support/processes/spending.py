@@ -9,7 +9,7 @@ from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = ROOT / "docs/guide/query-functions.md"
-PAGING = ROOT / "docs/guide/paging.md"
+PAGING = ROOT / "docs/guide/query-functions.md"
 RULES = """
 keys."receipts/{id}" = { list = "anyone", write = "anyone", file.max_bytes = 100 }
 keys."members/{group}/{user}".write = "{user}"

@@ -261,7 +261,7 @@ def test_closed_sign_up_reveals_no_unusual_or_deactivated_account(server: Server
 
 
 def test_the_examples_of_the_guide(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
-    guide = ROOT / "docs/guide/sign-up.md"
+    guide = ROOT / "docs/guide/accounts.md"
     domains, refusal = map(str.strip, blocks(guide, "text", "Name your domains"))
     _, printed = map(str.strip, blocks(guide, "text", "Or close sign-up, and invite people"))
     close_after_ann(server)

@@ -114,7 +114,7 @@ def test_explicit_connections_count_with_their_memory_in_caddy() -> None:
 
 
 def test_the_reference_of_a_domain_has_the_limits_of_the_code() -> None:
-    guide = (ROOT / "docs/reference/domain.md").read_text()
+    guide = (ROOT / "docs/operations/domain.md").read_text()
     for programs in ("caddy", "caddy,accounts"):
         budgets = [of_domain(mebibytes, programs) for mebibytes in (470, 960, 1960, 3900)]
         assert " | ".join(f"{budget.connections:,}" for budget in budgets) in guide

@@ -3,11 +3,15 @@
 No message may advise discarding a data directory that could hold the only good data.
 """
 
+from typing import Final
+
 from twisted.logger import Logger
 
+from nuntwist.base.manual import manual
 from nuntwist.cluster.bully.election.voter import Voter
 from nuntwist.cluster.replica import Replica
-from nuntwist.errors import MAJORITY_RUNBOOK
+
+MAJORITY_RUNBOOK: Final = manual("operations/replica-runbooks.md", "Permanent loss of a majority")
 
 
 class Outsiders:
@@ -72,6 +76,6 @@ def _how_to_unite(other: str, holds_data: bool, other_holds_data: bool) -> str:
         )
     return (
         "Both have databases, and each may have writes that the other lacks, so discard neither"
-        ' yet. Run nun-db backup on both, and see "Two replica sets" in'
-        " docs/operations/replica-runbooks.md"
+        " yet. Run nun-db backup on both, and see "
+        + manual("operations/replica-runbooks.md", "Two replica sets")
     )

@@ -23,6 +23,7 @@ from typing import Final
 
 from nuntwist.base.addresses import in_short
 from nuntwist.base.log_entry import NO_EPOCH, stamp_milliseconds
+from nuntwist.base.manual import manual
 from nuntwist.cluster.bully.membership.members import (
     Hello,
     decode_members,
@@ -33,7 +34,7 @@ from nuntwist.cluster.hard_state import NodeIdentity, RestoredData
 from nuntwist.cluster.replica import Replica
 from nuntwist.interfaces import SnapshotHeader
 
-RUNBOOK: Final = '"All disks are lost" in docs/operations/runbooks.md'
+RUNBOOK: Final = manual("operations/runbooks.md", "All disks are lost")
 
 
 def restored_data(

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
+from nuntwist.base.manual import manual
 from nuntwist.model.access.rules.definitions import Condition, KeyRule, Rules
 from nuntwist.model.access.rules.templates import ME, NO_VARIABLES, KeyForm, Template
 
@@ -27,8 +28,8 @@ _COMPUTED: Final = "{...}"
 
 KEEP_ANONYMOUS: Final = (
     "these rules turn accounts on and drop auth.anonymous in one step, so the anonymous users would"
-    ' lose their keys; keep auth.anonymous for now, and follow "Move the keys of anonymous users"'
-    " in docs/guide/accounts.md"
+    " lose their keys; keep auth.anonymous for now, and follow "
+    + manual("guide/accounts.md", "Move the keys of anonymous users")
 )
 """The refusal of rules for which :func:`cuts_off_anonymous_users` holds."""
 

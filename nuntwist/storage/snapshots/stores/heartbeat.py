@@ -22,6 +22,7 @@ from typing import BinaryIO, Final, Protocol
 
 from twisted.logger import Logger
 
+from nuntwist.base.manual import manual
 from nuntwist.errors import StartError, StorageUnavailable
 
 RUNNING: Final = "running"
@@ -139,7 +140,7 @@ class PrefixHeartbeat:
         return StartError(
             f"Another node is running on {self._prefix.uri()}: give each node its own"
             " NUN_S3_PREFIX, or stop that node if this one replaces it. For a copy of its data,"
-            " see docs/operations/staging.md."
+            f" see {manual('operations/staging.md')}."
         )
 
     def start(self, is_owner: Callable[[], bool]) -> None:

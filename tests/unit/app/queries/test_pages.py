@@ -1,4 +1,4 @@
-"""``context.paginate``, in the function of docs/guide/paging.md."""
+"""``context.paginate``, in the function of docs/guide/query-functions.md."""
 
 from base64 import urlsafe_b64decode
 from typing import Any
@@ -8,7 +8,7 @@ import pytest
 from tests.support.documents import ROOT, block
 from tests.support.memory_nodes.rules import Site, site_with_functions
 
-GUIDE = ROOT / "docs/guide/paging.md"
+GUIDE = ROOT / "docs/guide/query-functions.md"
 CODE = block(GUIDE, "python", "Return a page")
 
 

@@ -1,11 +1,11 @@
-"""The recipes for search in docs/guide/search.md, run on an in-memory node."""
+"""The recipes for search in docs/guide/query-functions.md, run on an in-memory node."""
 
 from typing import Any
 
 from tests.support.documents import ROOT, block
 from tests.support.memory_nodes.rules import Site, site_with_functions
 
-GUIDE = ROOT / "docs/guide/search.md"
+GUIDE = ROOT / "docs/guide/query-functions.md"
 SCAN = block(GUIDE, "python", "Scan the values")
 WORDS = block(GUIDE, "python", "Or store the words")
 RULES = block(GUIDE, "toml", "Allow the search")

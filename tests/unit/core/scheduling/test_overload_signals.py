@@ -64,7 +64,7 @@ def test_the_table_names_real_metrics_and_every_input() -> None:
     named = {name for row in ROWS for name in re.findall("`(.+?)`", row[3])}
     inputs = {f"nuntwist_{name}" for name, _, _ in monitor._overload_gauges()}
     assert inputs <= named <= exported
-    reference = (DOCS / "reference/monitoring.md").read_text()
+    reference = (DOCS / "operations/monitoring.md").read_text()
     assert inputs == set(re.findall(r"^\| `(nuntwist_\w+)` \|", reference, re.M))
 
 

@@ -1,4 +1,4 @@
-"""A watch never ends silently: see "When a watch ends" in docs/reference/classic.md."""
+"""A watch never ends silently: see "When a watch ends" in docs/reference/commands.md."""
 
 import base64
 

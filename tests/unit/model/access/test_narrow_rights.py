@@ -16,7 +16,7 @@ GUIDES = [
     *ROOT.glob("examples/programs/*.py"),
     *ROOT.glob("docs/guide/*.md"),
 ]
-GUIDES.append(ROOT / "docs/reference/classic.md")
+GUIDES.append(ROOT / "docs/reference/commands.md")
 RECIPE = re.compile(r'(?:set-permissions \w+ |"permissions": ")([rwixla]+ [^"`\n]+)')
 KEYS = ("players/ana", "players/anabel", "players/ana/score", "private/players/ana")
 

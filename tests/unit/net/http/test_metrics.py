@@ -76,7 +76,7 @@ def test_every_counter_is_shown() -> None:
 
 
 def test_every_metric_named_in_the_documentation_exists() -> None:
-    page = (Path(__file__).parents[4] / "docs/reference/monitoring.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/operations/monitoring.md").read_text()
     shown = set(re.findall(r"# TYPE (\S+)", text_of(MemoryNode()).decode()))
     appear_later = {
         "nuntwist_snapshot_last_success_timestamp_seconds",

@@ -9,7 +9,8 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from nuntwist.base.log_entry import NO_EPOCH
-from nuntwist.errors import MAJORITY_RUNBOOK, StartError
+from nuntwist.cluster.bully.membership.outsiders import MAJORITY_RUNBOOK
+from nuntwist.errors import StartError
 from nuntwist.storage.snapshots.stores import manifest
 from tests.simulation.node import address_of
 from tests.support.cases import seeds
@@ -430,4 +431,5 @@ def test_a_survivor_tells_its_clients_that_the_majority_is_missing() -> None:
     fleet.restart(3)
     assert "has not caught up" in fleet.ask(3, USE, "get k000")[-1]
     fleet.run(4.0)
-    assert MAJORITY_RUNBOOK in fleet.ask(3, USE, "get k000")[-1]
+    assert "or see nun-db status" in fleet.ask(3, USE, "get k000")[-1]
+    assert MAJORITY_RUNBOOK in fleet.problem(3)

@@ -92,7 +92,7 @@ SHAPES: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("name", SHAPES)
 def test_the_documented_rules_accept_the_tokens_of_each_provider(name: str) -> None:
-    page = (Path(__file__).parents[5] / "docs/reference/sign-in.md").read_text()
+    page = (Path(__file__).parents[5] / "docs/guide/sign-in.md").read_text()
     (table,) = re.findall(rf"\[auth\.providers\.{name}\][^`]*", page)
     site, claims = Scene(QA + table), SHAPES[name]
     key, algorithm = ("a", "ES256") if name == "supabase" else ("rsa", "RS256")
