@@ -8,7 +8,8 @@ import type { AnyDatabase } from "./typed.js";
 export interface ProviderOptions {
   /** The awareness to share. By default the provider makes one, and `destroy` destroys it. */
   awareness?: Awareness;
-  /** The edits of this many milliseconds become one write; 200 by default. */
+  /** The edits of this many milliseconds become one write, and so do the moves of the caret; 200 by
+   * default. Offline, a batch covers at least a second. */
   batchMs?: number;
   /** The size limit of one stored value; 65,536 by default. Set it to the `max_bytes` of the access
    * rule for updates. A longer update is split over several keys. */
@@ -43,7 +44,12 @@ export class NuntwistProvider {
   constructor(db: AnyDatabase, prefix: string, doc: Doc, options?: ProviderOptions);
   readonly prefix: string;
   readonly doc: Doc;
+  /** The names and carets of the clients. They are not replicated to linked sites. */
   readonly awareness: Awareness;
+  /**
+   * It is also `disconnected` while the node refuses the watch, or the rules allow no anonymous
+   * user. The provider recovers by itself when the user gains the right.
+   */
   readonly status: ProviderStatus;
   /**
    * Whether the provider is connected, the document has the updates that the node has, and the node
@@ -60,8 +66,15 @@ export class NuntwistProvider {
   /**
    * After the error `updates_lost`, send the lost updates of all authors again, with the edits that
    * have waited since. This undoes a restore of the document. Without a loss it does nothing.
+   *
+   * Offline edits are sent before the provider learns of a loss. Their deletions apply, but
+   * insertions that build on lost updates appear only after this call. A page that was reloaded
+   * without `persist` cannot resend, and reports such an insertion as `invalid`.
    */
   resend(): void;
-  /** Disconnect for good. Destroying the document does this too, and so does a change of user. */
+  /**
+   * Disconnect for good. Edits that wait after `disconnect` or `updates_lost` are not sent.
+   * Destroying the document does this too, and so does a change of user.
+   */
   destroy(): void;
 }
