@@ -8,7 +8,13 @@ import type { AnyDatabase, HasSchema, Known, StoredValue } from "./typed.js";
 import type { CallParameters, FunctionArguments, FunctionResult } from "./typed.js";
 import type { QueryName, TypedQuery, WatchedValue } from "./typed.js";
 
-/** What `useWatch` returns. It is the same object until something in it changes. */
+/**
+ * What `useWatch` returns. It is the same object until something in it changes.
+ *
+ * Hooks with the same arguments share one subscription, and a new one starts with the result of a
+ * mounted one. While `<Activity>` hides a component, its hooks watch nothing. It reappears with its
+ * last results, or is `loading` if the user has changed meanwhile.
+ */
 export interface Watched<Data> {
   /** The current state. It is undefined while loading, after an error, and for a missing key. */
   data: Data | undefined;
@@ -26,6 +32,10 @@ export interface Watched<Data> {
   /**
    * Why the watch was refused. A lost connection is not an error. The hook tries again for a new
    * user, and after `forbidden` also when the user gains the right.
+   *
+   * The error is `invalid` if the arguments differ in every render, as with `from: Date.now()`, or
+   * if a bound or a value in `where` is undefined. To wait for such a value, pass `null` as the
+   * pattern.
    */
   error: NuntwistError | undefined;
   /**
@@ -104,11 +114,13 @@ export function useWatch<Schema, Key extends string>(
   options: TypedQuery<Schema, Key> & HookOptions,
 ): Watched<Map<string, StoredValue<Schema, Key>>>;
 
-/** What `useCall` returns. `error` is also set while the function refuses or fails. */
+/** What `useCall` returns. `error` is also set until a run of the function succeeds again. */
 export type WatchedCall<Data> = Omit<Watched<Data>, "prefixes" | "pending" | "truncated">;
 
 /**
- * Keep the result of a query function current. Pending writes do not show in it.
+ * Keep the result of a query function current. Pending writes do not show in it. An object or an
+ * array in `data` stays the same object for as long as its content does, even if it moves in a
+ * list, so `React.memo` renders only the rows that have changed.
  * @param db Without a database, the result is `loading`.
  * @param name Without a name, nothing is watched and the result is not `loading`.
  * @param args They are compared by content. With `null`, nothing is watched either.
@@ -127,7 +139,8 @@ export function useCall<Schema, Name extends QueryName<Schema> & string>(
 ): WatchedCall<FunctionResult<Schema, Name>>;
 
 /**
- * Page through a query function, and keep all loaded pages current.
+ * Page through a query function, and keep all loaded pages current. Unchanged items stay the same
+ * objects. Each hook loads its own pages, and begins again when an argument changes.
  * @param args The arguments except `page`, compared by content. With `null`, or without a database
  * or a name, nothing is watched and the status is `loading`.
  */
@@ -146,7 +159,8 @@ export function usePages<Schema, Name extends PagedName<Schema> & string>(
 ): PagedList<PagedItem<Schema, Name>>;
 
 /**
- * Keep the URL of a key's file current. `data` is undefined while the key has no file.
+ * Keep the URL of a key's file current. `data` is undefined while the key has no file. The URL is
+ * renewed about once an hour, and an `<audio>` or `<video>` that plays it keeps its position.
  * @param key Without a key, nothing is watched and the result is not `loading`.
  */
 export function useFileUrl(
@@ -170,7 +184,8 @@ export function useProblem(db: AnyDatabase | Nothing): Problem | undefined;
 export function useUser(db: AnyDatabase | Nothing): Pick<Database, "user" | "roles">;
 
 /**
- * Follow who is signed in. `status` is `loading` until that is known, also on a server.
+ * Follow who is signed in. `status` is `loading` until that is known, also on a server. It stays
+ * so if the first visit of a browser cannot log in, and `useProblem` then says why.
  */
 export function useAccount(accounts: Pick<Accounts, "state" | "subscribe">): AccountState;
 

@@ -17,8 +17,15 @@ export interface CollectionSettings {
  * Make the options for `createCollection` of TanStack DB.
  *
  * A row is the value of a key with the field `id`, which is the key without the beginning of the
- * pattern. Each call of `insert`, `update` or `delete` is one transaction on the node. If the node
- * refuses it, TanStack DB rolls it back, and `isPersisted.promise` fails with a `NuntwistError`.
+ * pattern, and is not stored in the value. Values that are not objects are left out.
+ *
+ * Each call of `insert`, `update` or `delete` is one transaction on the node. If the node refuses
+ * it, TanStack DB rolls it back, and `isPersisted.promise` fails with a `NuntwistError`. `insert`
+ * fails as `conflict` if the key exists. `update` merges the changed fields, and fails if the key
+ * was removed. A merge cannot set a field to null, and could round the long numbers of an array.
+ * Such an update reads the row and writes it back with compare-and-set, so offline it waits in
+ * memory.
+ *
  * If the node refuses the watch, the collection becomes empty and has the status `error`. It
  * tries again for a new user, and after `forbidden` also when the user gains the right.
  * `collection.utils.retry()` tries again at once. A query without `limit` or `last` fails in the

@@ -1,4 +1,4 @@
-"""Follows the two guides to Next.js with the real Next.js, in development and in production.
+"""Follows the guide to Next.js with the real Next.js, in development and in production.
 
 Next.js is large, so it has its own lock file in the folder ``nextjs``.
 """
@@ -28,7 +28,6 @@ from tests.support.processes.harness import clean_environment, wait_until
 from tests.support.processes.ports import free_ports
 
 GUIDE = ROOT / "docs/guide/nextjs.md"
-SERVER_GUIDE = ROOT / "docs/guide/nextjs.md"
 NEXT = "node_modules/.bin/next"
 RECORD_STATES = """
 globalThis.statuses = [];
@@ -47,8 +46,8 @@ def project(tmp_path: Path) -> Path:
     add_nuntwist(tmp_path)
     assert nun_db("init", str(tmp_path / "backend"), "--accounts").returncode == 0
     with (tmp_path / "backend/functions.py").open("a") as functions:
-        functions.writelines(blocks(SERVER_GUIDE, "python"))
-    for code in [*blocks(GUIDE, "jsx?"), *blocks(SERVER_GUIDE, "jsx?")]:
+        functions.writelines(blocks(GUIDE, "python"))
+    for code in blocks(GUIDE, "jsx?"):
         name = code.splitlines()[0].removeprefix("// ")
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(code + RECORD_STATES if name == "app/db.js" else code)
@@ -81,7 +80,7 @@ def next_variables(node_port: int) -> dict[str, str]:
 
 
 def save_token(project: Path, mode: str, variables: dict[str, str]) -> None:
-    scripts = blocks(SERVER_GUIDE, "sh")
+    scripts = blocks(GUIDE, "sh")
     (command,) = [script for script in scripts if f".env.{mode}.local" in script]
     run(project, "sh", "-c", command, PATH=f"{PROGRAMS}:{os.environ['PATH']}", **variables)
 

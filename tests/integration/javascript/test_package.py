@@ -194,12 +194,7 @@ def guide(project: Path, node: Process) -> Path:
     """A directory with the examples of the guide, each in the file that its first line names."""
     guide = project / "guide"
     guide.mkdir()
-    examples = [
-        *blocks(ROOT / "docs/guide/react.md", "tsx"),
-        *blocks(ROOT / "docs/guide/react.md", "tsx"),
-        block(ROOT / "docs/guide/react.md", "tsx", "Server-side rendering"),
-    ]
-    for code in examples:
+    for code in blocks(ROOT / "docs/guide/react.md", "tsx"):
         name = code.partition("\n")[0].removeprefix("// ")
         settings = f'{{ url: "{url_of(node)}", database: "shopping" }}'
         (guide / name).write_text(code.replace('{ database: "app" }', settings))
