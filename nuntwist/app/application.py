@@ -55,10 +55,14 @@ class App:
     ) -> Query | Callable[[Query], Query]:
         """Declare a function whose result clients read or watch, and return it unchanged.
 
+        Use it as ``@app.query``, or as ``@app.query(shared=...)``.
+
         :param function: takes a ``QueryContext``, and arguments with type hints. It must not wait,
             and its result must depend on nothing else.
         :param shared: a pattern such as ``messages/{room}/*``, whose variables are ``Id``
-            parameters. One run then serves all who may list that pattern.
+            parameters. Each caller must be allowed to list that pattern, and one run serves all
+            who pass the same arguments. The function then cannot use ``context.user``. By default,
+            each user has runs of their own.
         :raise TypeError: if it is ``async`` or a generator, or its type hints are not suitable.
         :raise ValueError: if its name is taken, or the pattern is invalid.
         """
@@ -97,11 +101,23 @@ class App:
     ) -> Declared | Callable[[Declared], Declared]:
         """Declare a function for slow work or calls to external services, and return it unchanged.
 
+        Use it as ``@app.job``, or with options, as in ``@app.job(timeout=120)``. A job can run more
+        than once, so it must be safe to repeat.
+
         :param function: takes the database, and arguments with type hints. A plain function runs in
             a thread, and gets a ``Database``. An ``async`` one runs in Twisted's reactor, and gets
-            a ``JobDatabase``.
-        :param options: ``timeout``, ``attempts``, ``concurrency``, ``every``, ``cron`` and
-            ``timezone``; see :class:`JobOptions`.
+            a ``JobDatabase``; it must give absolute paths to threads and callbacks that it starts.
+        :param timeout: the seconds after which a run is cancelled; 60 by default.
+        :param attempts: the number of failed runs after which the job is ``failed``, up to 1,000;
+            10 by default. Exceptions and timeouts count, and ``Refused`` fails the job at once. A
+            run that a crash or a failover has interrupted starts again even if this is 1. A
+            repeating job cannot have this option.
+        :param concurrency: the maximum number of simultaneous runs of this function, up to 16.
+        :param every: the job repeats this many seconds after each run has ended.
+        :param cron: the job repeats at the times of this cron expression. It has five fields, as in
+            ``0 9 * * 1-5``, or six with the seconds first, or is one of ``@hourly``, ``@daily``,
+            ``@midnight``, ``@weekly``, ``@monthly``, ``@yearly`` and ``@annually``.
+        :param timezone: the time zone of ``cron``, such as ``Europe/Berlin``; UTC by default.
         :raise TypeError: if its parameters are not suitable, or an option is unknown.
         :raise ValueError: if its name is taken, or an option is out of range.
         """
@@ -122,9 +138,17 @@ class App:
         a thread. Anybody can reach it, so it must check who has sent the request.
 
         :param path: such as ``/hooks/stripe``, or ``/files/*`` for all paths with that prefix.
-            A segment such as ``{invoice}`` is passed by name, and checked by its type hint.
-        :param options: ``methods``, ``timeout``, ``max_bytes`` and ``rate``; see
-            :class:`RouteOptions`.
+            A segment such as ``{invoice}`` is passed by name, and the client gets 400 unless it
+            fits its type hint. Functions with different ``methods`` may share a path. A ``GET`` of
+            a path that ends in ``/v1/ws`` is always the node's WebSocket.
+        :param methods: the HTTP methods that the route accepts; by default ``["GET"]``, which
+            includes ``HEAD``. Other methods get 405.
+        :param timeout: the seconds after which the client gets 504, and the calls of ``db`` raise
+            ``Closed``; 30 by default.
+        :param max_bytes: the size limit of a request's body, up to 8 MiB; 1 MiB by default. A
+            larger request gets 413 before its body is read.
+        :param rate: the rate limit for the requests of one IP address, which each process counts
+            for itself; ``3000/minute`` by default. Further requests get 429.
         :raise TypeError: if the function is not suitable, or an option is unknown.
         :raise ValueError: if the path is invalid or taken, or an option is out of range.
         """

@@ -37,6 +37,9 @@ class Database(blocking.Database):
         """Store a job at once, and return its id. The arguments, ``after`` (in seconds) and ``key``
         are those of :meth:`Context.schedule`.
 
+        Pass the function and not its name, so that Pydantic models in the arguments are checked
+        for fields that JSON would lose.
+
         :raise nuntwist.client.NuntwistError: if the primary has no such job, the arguments do not
             fit, or a limit is reached.
         """

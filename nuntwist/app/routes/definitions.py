@@ -42,14 +42,7 @@ _JSON_SCALAR: Final = re.compile(r"true|false|-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 
 
 class RouteOptions(TypedDict, total=False):
-    """The options of ``App.route``.
-
-    :ivar methods: the HTTP methods that the route accepts; by default ``GET``, which includes
-        ``HEAD``.
-    :ivar timeout: the seconds after which the client gets 504; 30 by default.
-    :ivar max_bytes: the size limit of a request's body, up to 8 MiB; 1 MiB by default.
-    :ivar rate: the rate limit for the requests of one IP address; ``3000/minute`` by default.
-    """
+    """The options of :meth:`nuntwist.app.App.route`, which describes them."""
 
     methods: Sequence[str]
     timeout: float
@@ -58,7 +51,7 @@ class RouteOptions(TypedDict, total=False):
 
 
 class Route:
-    """A declared route; :class:`RouteOptions` explains its attributes.
+    """A declared route; :meth:`nuntwist.app.App.route` explains its attributes.
 
     :param path: a path, which may have segments such as ``{name}``, and may end in ``/*``.
     :raise TypeError: if the function is not suitable.

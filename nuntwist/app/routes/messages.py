@@ -79,14 +79,23 @@ class Fields[Value](Mapping[str, Value]):
 class Request:
     """An HTTP request to a route. Only ``user``, ``roles`` and ``claims`` are authenticated.
 
+    ``headers``, ``query``, ``cookies``, ``files`` and the result of ``form()`` are mappings that
+    return the first value of a name, and ``get_all(name)`` returns all its values. A missing name
+    raises a ``KeyError``, which the client gets as the status 400.
+
     :ivar method: such as ``POST``.
-    :ivar path: the path, with percent escapes decoded.
+    :ivar path: the path, with percent escapes decoded. A path with a segment ``.`` or ``..``, with
+        ``//`` or with a NUL gets 400, and never reaches a route.
     :ivar query_string: the text after ``?``, as it was sent.
     :ivar headers: the headers; their names are case-insensitive.
     :ivar body: the raw bytes of the body, which are needed to verify a signature.
     :ivar address: the client's IP address; behind a trusted proxy, the one that the proxy reports.
-    :ivar url: the URL that the client has used, with its query and its percent escapes.
-    :ivar user: the id of the visitor whose bearer token the node has verified; otherwise None.
+    :ivar url: the URL that the client has used, with its query and its percent escapes, as Twilio
+        signs it. It honours ``X-Forwarded-Proto``, and a trusted proxy's ``X-Forwarded-Host``. The
+        sender chooses the host, so do not mail links that are built from it.
+    :ivar user: the id of the visitor whose bearer token the node has verified; None without such a
+        token, and for a banned user. While the node cannot verify the token or the ban, the client
+        gets 503.
     :ivar roles: the roles of that visitor.
     :ivar claims: the claims of that token which ``[auth] claims`` in the rules lists.
     """
@@ -134,13 +143,14 @@ class Request:
     def form(self) -> Fields[str]:
         """Parse the body as a URL-encoded or multipart form, and return its fields without files.
 
-        :raise Refused: if it is malformed or has too many fields; the client then gets 400.
+        :raise Refused: if it is malformed or has over 1,000 fields; the client then gets 400.
         """
         return Fields("field", self._form.fields)
 
     @cached_property
     def files(self) -> Fields[FileStorage]:
-        """The files of a multipart form. Each has ``filename``, ``content_type`` and ``read()``.
+        """The files of a multipart form. Each has ``read()``, ``content_type``, and the sender's
+        unchecked ``filename``.
 
         :raise Refused: as :meth:`form` does.
         """
@@ -165,11 +175,12 @@ class Request:
 class Response:
     """The HTTP response of a route.
 
-    :param body: a text is sent as ``text/plain`` in UTF-8, and bytes as
+    :param body: up to 8 MiB. A text is sent as ``text/plain`` in UTF-8, and bytes as
         ``application/octet-stream``, unless ``headers`` has a ``Content-Type``.
     :param json: a value to send as ``application/json``, in place of ``body``.
     :param type: the type to which ``json`` is converted; the fields that it lacks are not sent.
-    :param headers: a mapping, or pairs if a name occurs several times.
+    :param headers: a mapping, or pairs if a name occurs several times. Unless they say otherwise,
+        the response has ``Cache-Control: no-store``.
     :raise ValueError: if the status, a header or the body cannot be sent.
     :raise TypeError: if ``json`` does not fit ``type``, or if ``type`` is unsupported or has a
         quoted name.

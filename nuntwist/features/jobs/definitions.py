@@ -21,16 +21,7 @@ MAX_ATTEMPTS: Final = 1_000
 
 
 class JobOptions(TypedDict, total=False):
-    """The options of :meth:`App.job`.
-
-    :ivar timeout: the seconds after which a run is cancelled; 60 by default.
-    :ivar attempts: the number of failed runs after which the job is ``failed``; 10 by default.
-    :ivar concurrency: the maximum number of simultaneous runs of this function.
-    :ivar every: the job repeats this many seconds after each run has ended.
-    :ivar cron: the job repeats at the times of this cron expression, such as ``0 9 * * 1-5`` or
-        ``@daily``.
-    :ivar timezone: the time zone of ``cron``, such as ``Europe/Berlin``; UTC by default.
-    """
+    """The options of :meth:`nuntwist.app.App.job`, which describes them."""
 
     timeout: float
     attempts: int
@@ -41,7 +32,7 @@ class JobOptions(TypedDict, total=False):
 
 
 class Job(Function):
-    """A declared job; :class:`JobOptions` explains its attributes.
+    """A declared job; :meth:`nuntwist.app.App.job` explains its attributes.
 
     :ivar is_async: whether it runs as a coroutine in the reactor, and not in a thread.
     :ivar repeats: whether it has ``every`` or ``cron``.
