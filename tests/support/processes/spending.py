@@ -1,4 +1,4 @@
-"""A real node with the query functions of docs/guide/query-functions.md and paging.md."""
+"""A real node with the query functions of docs/guide/query-functions.md."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,7 +9,6 @@ from tests.support.processes.harness import Process
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = ROOT / "docs/guide/query-functions.md"
-PAGING = ROOT / "docs/guide/query-functions.md"
 RULES = """
 keys."receipts/{id}" = { list = "anyone", write = "anyone", file.max_bytes = 100 }
 keys."members/{group}/{user}".write = "{user}"
@@ -61,7 +60,7 @@ def spending_node(directory: Path) -> Iterator[Process]:
     auth, function = block(GUIDE, "toml", "Allow visitors to call it").split("\n\n")
     rules = auth + RULES + function
     (folder / "rules.toml").write_text(rules)
-    history = block(PAGING, "python", "Return a page").replace("app = App()", "")
+    history = block(GUIDE, "python", "Return a page").replace("app = App()", "")
     spending = block(GUIDE, "python", "Write the function")
     (folder / "functions.py").write_text(spending + history + ECHO)
     with Process(directory / "node", variables={"NUN_APP": str(folder)}) as node:

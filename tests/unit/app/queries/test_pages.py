@@ -17,7 +17,7 @@ def message(at: float, **fields: Any) -> dict[str, Any]:
 
 
 def chat(code: str = CODE) -> Site:
-    site = site_with_functions(rules=block(GUIDE, "toml", "Allow visitors to call it"), code=code)
+    site = site_with_functions(rules=block(GUIDE, "toml", "Allow the paging"), code=code)
     site.set({"members/a/signed:ann": True, "members/b/signed:ann": True})
     site.set({f"messages/a/{at}": message(at) for at in range(6)})
     return site
