@@ -48,6 +48,8 @@ def delete(account: str, database: str, account_only: bool, yes: bool) -> None:
     ACCOUNT is an address or a user id. The application's function delete_account runs first, as
     that user, even if the user is banned. This needs a running node and the admin's credentials.
     If the function fails, nothing changes. For the id of a deleted account, it runs again.
+
+    The node is that of --host or NUN_URL, or else that of ACCOUNTS_NODE.
     """
     if account_only:
         refuse_unused("with --account-only", "database", *OF_A_NODE)

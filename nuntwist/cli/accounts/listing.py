@@ -35,7 +35,8 @@ _POSTGRES_TIME: Final = """to_char({} AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:
 def list_accounts(text: str, as_json: bool) -> None:
     """List the accounts, or those with the user id TEXT or TEXT in their address.
 
-    The server may be running. Guests are not stored, so they are not listed.
+    The server may be running. Guests are not stored, so they are not listed. The exit status is 1
+    if no account matches TEXT.
     """
     data = store.find()
     rows = _read_postgres(data) if isinstance(data, PostgresLocation) else _read_sqlite(data)
