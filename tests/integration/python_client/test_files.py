@@ -20,10 +20,9 @@ from tests.support.processes.ports import free_ports
 from tests.support.processes.wire import create_with_rules
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/files.md"
-RECIPES = Path(__file__).parents[3] / "docs/guide/files.md"
-RULES = "\n".join([*blocks(GUIDE, "toml"), *blocks(RECIPES, "toml")])
-THUMBNAILS = block(RECIPES, "python", "Thumbnails")
-OTHER_EXAMPLES = [example for example in blocks(RECIPES, "python") if example != THUMBNAILS]
+RULES = "\n".join(blocks(GUIDE, "toml"))
+THUMBNAILS = block(GUIDE, "python", "Thumbnails")
+OTHER_EXAMPLES = [example for example in blocks(GUIDE, "python") if example != THUMBNAILS]
 FUNCTIONS = THUMBNAILS + "\n".join(OTHER_EXAMPLES).replace("app = App()", "")
 CONTENT = random.Random(1).randbytes(3_000_000)
 COPIES = """
