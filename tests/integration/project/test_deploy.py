@@ -29,6 +29,7 @@ from tests.support.sources import SOURCES
 ROOT = Path(__file__).parents[3]
 PROGRAMS = Path(sys.executable).parent
 GUIDE = ROOT / "docs/operations/node.md"
+UPGRADING = ROOT / "docs/upgrading.md"
 PAGE = GUIDE.read_text()
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 COMPOSE: dict[str, Any] = yaml.safe_load((ROOT / "compose.yaml").read_text())
@@ -93,7 +94,7 @@ def credentials(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
 
 def test_the_shell_blocks_of_the_guide_have_valid_syntax() -> None:
-    for script in blocks(GUIDE, "sh"):
+    for script in (*blocks(GUIDE, "sh"), *blocks(UPGRADING, "sh")):
         subprocess.run(["sh", "-n"], input=script, text=True, check=True)
 
 
@@ -224,7 +225,7 @@ def test_the_nodes_of_the_compose_file_form_a_replica_set(
 
 def test_the_guide_names_the_services_and_ports_of_the_compose_file() -> None:
     services = COMPOSE["services"]
-    named = re.findall(r"docker compose (?:exec|up -d --wait) (\w+)", PAGE)
+    named = re.findall(r"docker compose (?:exec|up -d --wait) (\w+)", PAGE + UPGRADING.read_text())
     assert set(named) == set(services)
     published = [port for service in services.values() for port in service["ports"]]
     assert all(port.startswith("127.0.0.1:") for port in published)
