@@ -6,12 +6,16 @@ derive what Sphinx needs from them.
 
 import html
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
+import click
 from pygments.lexers.special import TextLexer
 from sphinx.application import Sphinx
 
 from nuntwist import __version__
+from nuntwist.base.manual import MANUAL
+from nuntwist.cli import nun_db
 
 project = "nuntwist"
 release = __version__
@@ -92,6 +96,18 @@ def _navigation(index: str) -> str:
     return "".join(tables)
 
 
+def _help_texts(
+    command: click.Command, name: str, parent: click.Context | None = None
+) -> Iterator[str]:
+    """Yield a section with the ``--help`` of a command, and one for each of its subcommands."""
+    context = command.make_context(name, [], parent, resilient_parsing=True, terminal_width=90)
+    text = command.get_help(context).replace(str(MANUAL), "docs")
+    yield f"\n## {context.command_path}\n\n```text\n{text}\n```\n"
+    if isinstance(command, click.Group):
+        for child in command.list_commands(context):
+            yield from _help_texts(command.get_command(context, child), child, context)
+
+
 def _adapt(app: Sphinx, name: str, source: list[str]) -> None:
     file = Path(app.srcdir, f"{name}.md")
 
@@ -108,6 +124,8 @@ def _adapt(app: Sphinx, name: str, source: list[str]) -> None:
     text = re.sub(r"\A# types/", "# nuntwist/", text)
     if name == root_doc:
         text += _navigation(text)
+    if name == "docs/api/command-line":
+        text += "".join(_help_texts(nun_db, "nun-db"))
     if any(map(file.match, _UNLISTED)):
         text = f"---\norphan: true\n---\n{text}"
     source[0] = text

@@ -100,7 +100,7 @@ def cut_off(nodes: Nodes, key: str) -> int:
 
 
 @pytest.mark.smoke
-def test_a_secondary_forwards_writes_and_admin_commands_but_refuses_a_restore(nodes: Nodes) -> None:
+def test_a_secondary_forwards_writes_and_admin_commands(nodes: Nodes) -> None:
     primary = nodes.form()
     others = [place for place in range(3) if place != primary]
     for place in others:
