@@ -52,6 +52,18 @@ def test_the_steps_with_one_node_work(browser: Any, tmp_path: Path) -> None:
     (tmp_path / ".venv").symlink_to(sys.prefix)
     page = browser.new_page()
 
+    run(tmp_path, init)
+    with (
+        running(tmp_path, f"{ACTIVATE}exec {dev}", URL),
+        browser.new_page() as first_page,
+        browser.new_page() as other_page,
+    ):
+        first_page.goto(URL)
+        other_page.goto(URL)
+        other_page.get_by_role("textbox").fill("Hello")
+        other_page.keyboard.press("Enter")
+        expect(first_page.locator("li")).to_have_text(["Hello"])
+
     with running(tmp_path, MAKE + make_run, "is ready"):
         token = run(tmp_path, create).splitlines()[-1]
         page.on("dialog", lambda dialog: dialog.accept(token))
@@ -60,15 +72,6 @@ def test_the_steps_with_one_node_work(browser: Any, tmp_path: Path) -> None:
             paste(page, set_and_watch)
         with logs(page, "score 2"):
             run(tmp_path, change)
-
-    run(tmp_path, init)
-    with running(tmp_path, f"{ACTIVATE}exec {dev}", URL):
-        first_page, other_page = browser.new_page(), browser.new_page()
-        first_page.goto(URL)
-        other_page.goto(URL)
-        other_page.get_by_role("textbox").fill("Hello")
-        other_page.keyboard.press("Enter")
-        expect(first_page.locator("li")).to_have_text(["Hello"])
 
     (tmp_path / "scores.py").write_text(plugin)
     (tmp_path / "demo.tac").write_text(tac)
