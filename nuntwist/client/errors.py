@@ -75,7 +75,8 @@ class RateLimited(NuntwistError):
 
 
 class Internal(NuntwistError):
-    """The node has a bug; see its server log."""
+    """A function or a plugin has failed or run too long, or the node has a bug. The server log has
+    the traceback. A write may have been applied."""
 
 
 class Unavailable(NuntwistError):
@@ -85,7 +86,11 @@ class Unavailable(NuntwistError):
 
 
 class OutcomeUnknown(NuntwistError):
-    """The write may or may not have been applied."""
+    """The write may or may not have been applied.
+
+    No majority has confirmed it in time, the node no longer has its response or its session, the
+    next login was refused, or the response to ``publish`` or ``command`` was lost.
+    """
 
     kind = "outcome_unknown"
 

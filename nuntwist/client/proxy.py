@@ -1,7 +1,9 @@
 """Chooses the HTTP proxy for a URL, and asks it for a tunnel. This module does no I/O.
 
 The environment variables have the same meaning as in curl and Requests: ``https_proxy`` is for
-URLs with TLS, ``http_proxy`` for the others, and ``no_proxy`` lists the exceptions.
+URLs with TLS, ``http_proxy`` for the others, and ``no_proxy`` lists the exceptions. Each of those
+is a domain with its subdomains, a host with a port, an IP address, a network, or ``*``. The names
+of the variables may also be in upper case.
 """
 
 import re

@@ -46,6 +46,9 @@ class FileCalls(Caller):
         """Upload a file, then store it in the field ``file`` of a key, which keeps its other
         fields. Return the key's version. The upload resumes after a restart or a failover.
 
+        It takes the options of ``merge``, except ``ephemeral``, and creates the key if necessary.
+        The timeout applies to each chunk, and is at least 60 seconds by default.
+
         :param data: bytes, a ``pathlib.Path`` or a binary file object. A seekable file is sent from
             its beginning; any other is first copied to a temporary file.
         :param value: fields to merge into the value, as a dict or a model. They replace the value
@@ -53,6 +56,7 @@ class FileCalls(Caller):
         :param name: the name for downloads; by default that of the path or of the file object.
         :param type: the media type; by default it is guessed from the name.
         :param on_progress: called after each chunk with the bytes that the node has, and the size.
+            The first number may go back after a failover.
         :raise Conflict: if this client uploads to the key again, or removes it, meanwhile.
         :raise OSError: if the local file cannot be read.
         """
