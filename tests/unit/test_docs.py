@@ -15,7 +15,7 @@ from nuntwist.core.operations.reads import MAX_LISTED, MAX_RESPONSE
 from nuntwist.core.protocol.calls.call import Needs
 from nuntwist.core.protocol.calls.requests import TIMEOUT_MS
 from nuntwist.core.protocol.classic.commands import BY_WORD, TABLE
-from nuntwist.core.watches.index_cache import IDLE_SECONDS, OF_KEY, SMALL_WORK, WORK
+from nuntwist.core.watches.index_cache import IDLE_SECONDS, OF_KEY, WORK
 from nuntwist.errors import CommandError
 from nuntwist.features.links.exchange import MAX_SITES, SILENCE_SECONDS
 from nuntwist.features.links.messages import MAX_CHUNK
@@ -131,17 +131,22 @@ def test_fixed_limits_are_those_of_the_code() -> None:
 
 
 def test_the_limits_of_queries_are_those_of_the_code() -> None:
-    guide, limits = (ROOT / "docs/guide/queries.md").read_text(), Limits()
-    both = (
+    limits = Limits()
+    in_settings = (
         f"| {limits.windows:,}, each of {MAX_IN_WINDOW:,} keys |",
         f"| {limits.indexes:,}, with {limits.index_total >> 20} MiB in total, and {OF_KEY} that",
         f"| {WORK:,} keys in {IDLE_SECONDS / 60:g} minutes for an address or a user",
     )
-    own = (f"| {MAX_LISTED:,} keys", f"{MAX_RESPONSE >> 10} KiB", f"{MAX_STRING:,} bytes")
-    assert f"count as up to {SMALL_WORK:,} have" in guide
     settings = (ROOT / "docs/reference/settings.md").read_text()
-    assert [text for text in both if text not in settings] == []
-    assert [text for text in (*both, *own) if text not in guide] == []
+    assert [text for text in in_settings if text not in settings] == []
+    in_guide = (
+        f"up to {MAX_LISTED:,} keys",
+        f"at most {MAX_IN_WINDOW:,} keys",
+        f"{MAX_RESPONSE >> 10} KiB",
+        f"{MAX_STRING:,} bytes",
+    )
+    guide = (ROOT / "docs/guide/queries.md").read_text()
+    assert [text for text in in_guide if text not in guide] == []
 
 
 @pytest.mark.parametrize(("part", "least"), [(0, 4), (1, 8)], ids=["conflicts", "users"])
@@ -369,13 +374,13 @@ def test_the_architecture_document_names_every_package() -> None:
 
 def test_python_in_the_documents_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    # classic.md creates this file with a shell command before its Python example.
+    # commands.md creates this file with a shell command before its Python example.
     Path("board.secret").write_text("0c6b1f0f6f5b4a0fbd3d0a9b7e3c1d52\n")
     # These need nodes, so tests of their own run them.
     names = "python", "redis", "sites", "nextjs", "feature-flags", "web-frameworks"
     guides = [ROOT / f"docs/guide/{name}.md" for name in names]
     elsewhere = ROOT / "README.md", *guides
-    tac_names = "guide/twistd", "guide/plugins", "reference/embedding"
+    tac_names = "guide/twistd", "guide/plugins"
     with_tac_files = [ROOT / f"docs/{name}.md" for name in tac_names]
     standalone = [page for page in PAGES if page not in (*elsewhere, *with_tac_files)]
     found = [block for page in standalone for block in blocks(page, "python")]
