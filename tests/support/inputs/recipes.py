@@ -3,7 +3,7 @@
 from tests.support.documents import ROOT, blocks
 
 RULE_RECIPES = ROOT / "docs/guide/rules.md"
-_BLOCKS = [*blocks(ROOT / "docs/guide/rules.md", "toml"), *blocks(RULE_RECIPES, "toml")]
+_BLOCKS = blocks(RULE_RECIPES, "toml")
 # TOML forbids defining a table twice, so the [auth] sections of all blocks are merged into one.
 _PARTS = [block.partition("[keys.") for block in _BLOCKS]
 RECIPES = (
