@@ -1,5 +1,7 @@
 """The classic dialect: the text protocol of NunDB, compatible byte for byte.
 
+docs/guide/nundb-clients.md lists the deliberate differences.
+
     line ──parser──▶ Call          result ──messages──▶ texts ──encoding──▶ bytes
 
 The response to a command is zero or more *messages*, followed by one *closing line*, which is

@@ -72,6 +72,8 @@ def test_a_ttl_over_http_needs_the_right_to_remove() -> None:
 
 def test_permission_lists_in_the_guides_expose_no_unintended_keys() -> None:
     recipes = [one for path in GUIDES for one in RECIPE.findall(path.read_text())]
+    # The guide to NunDB's clients shows on purpose how to let a user list all names, as NunDB does.
+    recipes.remove("l *")
     assert len(recipes) >= 5
     for recipe in recipes:
         for group in recipe.split("|"):
