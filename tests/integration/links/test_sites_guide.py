@@ -25,6 +25,15 @@ from tests.support.processes.ports import free_ports
 GUIDE = ROOT / "docs/guide/sites.md"
 READS = re.compile(r"\w+ (get|ls|conflicts|link status) ")
 """Read commands, which the test repeats until a change has crossed the link."""
+METRICS = (
+    "clock_skew_seconds",
+    "conflicts",
+    "connected",
+    "failures_total",
+    "lag_seconds",
+    "last_contact_timestamp_seconds",
+    "tombstones_forgotten_total",
+)
 
 
 def words(output: str) -> list[str]:
@@ -75,7 +84,6 @@ def test_the_commands_print_what_the_guide_says(tmp_path: Path) -> None:
             f"{url(harbor)}/metrics", timeout=LIMIT
         ) as response:
             served = set(re.findall(r"^nuntwist_link_\w+", response.read().decode(), re.MULTILINE))
-        assert served == set(
-            re.findall(r"nuntwist_link_\w+", (ROOT / "docs/guide/sites.md").read_text())
-        )
+        assert served == {f"nuntwist_link_{name}" for name in METRICS}
+        assert served >= set(re.findall(r"nuntwist_link_\w+", GUIDE.read_text()))
         no_trace_of_trouble(harbor.log + ship.log)
