@@ -27,14 +27,17 @@ class NodeService(DatabaseService):
     Nothing is opened before the service is started. Give it a parent with ``setServiceParent``, or
     call ``startService`` and ``stopService`` yourself. It installs no signal handlers and
     no log observer for its messages, and does not notify systemd. It leaves the garbage collector,
-    the reactor and the limit of open files as they are.
+    the reactor, the limit of open files and ``faulthandler`` as they are. If its engine has another
+    cluster secret, it logs that, and stops only its own service.
 
     :param config: the configuration. Each node needs its own data directory and addresses.
     :param reactor: the reactor to run on; None for the global one.
     :param plugins: objects that provide ICommandProvider, IWriteValidator or IChangeListener. They
         run after the installed plugins that ``config.plugins`` names.
     :param oplog_factory: returns the operation log, not yet opened. It gets the positional
-        arguments of :class:`nuntwist.plugins.FileOplog`, which is the default.
+        arguments of :class:`nuntwist.plugins.FileOplog`, which is the default. It cannot be
+        combined with workers. Prefer an ``IOplogKind``, whose ``built_in()`` also follows the
+        node's memory budget and its checks after a power cut.
     :ivar node: the node, after the start.
     :raise ConfigError: if a setting needs a process of its own, as ``function_timeout`` does.
     """

@@ -94,9 +94,9 @@ def test_the_guide_to_plugins(tmp_path: Path) -> None:
 
 
 def test_the_guide_to_embedding(tmp_path: Path) -> None:
-    guide = prepare("embed.md", tmp_path)
-    count_twice = block(guide, "sh", "Start a node, use it, and stop it")
-    counted = block(guide, "text", "Start a node, use it, and stop it")
+    guide = prepare("twistd.md", tmp_path)
+    count_twice = block(guide, "sh", "Embed a node in a Python program")
+    counted = block(guide, "text", "Embed a node in a Python program")
     start_tac, read_time = blocks(guide, "sh", "Keep it running beside your own service")
     assert run(tmp_path, count_twice) == counted
     with serving(tmp_path, start_tac):
