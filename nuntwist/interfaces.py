@@ -10,11 +10,19 @@
   :class:`ISharedLog`.
 
 :mod:`nuntwist.testing` has a conformance suite for each of the last four. Methods are called in
-the reactor's thread, unless they say otherwise.
+the reactor's thread, unless they say otherwise. The node does not see exceptions in the timers and
+requests of an election or an engine, so those plugins handle them themselves.
+
+If a Deferred of a storage or a log is still pending after 10 seconds, a running node reports that
+and keeps waiting. A stopping node cancels it, and does not call that plugin's ``close``.
 
 The key and the value of a ``LogEntry`` are any bytes; in the log, the value of a removal is None.
 All numbers in entries and snapshot headers fit a signed 64-bit integer, and only a version can be
 negative. The exception is ``Epoch.origin``, which ranges from 0 to ``2**64 - 1``.
+
+Entries, headers and positions can be stored with msgspec: encode them with ``msgpack.encode``, and
+pass their type, such as ``type=list[LogEntry]``, to ``msgpack.decode``.
+``msgspec.structs.astuple(entry)`` turns an entry into a row, and ``LogEntry(*row)`` turns it back.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
@@ -91,6 +99,10 @@ class IOplog(Interface):
     ``progressed`` and ``written``, which ``open`` must leave as they are, and only reads the other
     attributes. A method that returns a Deferred may be ``async`` instead.
     ``nuntwist.testing.OplogConformance`` tests an implementation.
+
+    Nodes exchange records, so a log that replaces the built-in one must use the same format, which
+    ``encode_record`` and ``decode_records`` implement. An unexpected exception from a method that
+    changes the log ends the process, because the log may then differ from the data in memory.
     """
 
     # -- life cycle ------------------------------------------------------------------------------
@@ -100,7 +112,8 @@ class IOplog(Interface):
 
         An incomplete last record, which was never acknowledged, is cut off and logged.
 
-        :raise CorruptData: if anything else is damaged.
+        :raise CorruptData: if anything else is damaged. The node then advises ``nun-db oplog
+            repair``, which repairs only the built-in files; to give other advice, raise StartError.
         :raise StartError: if the log cannot be opened.
         """
 
@@ -128,7 +141,10 @@ class IOplog(Interface):
     base = Attribute("The log index that ``begin_after`` or ``replace`` was last given, or 0.")
     count = Attribute("The number of entries in the log.")
     last_stamp = Attribute("The highest stamp in the log; 0 if there is none.")
-    committed = Attribute("The commit index that the last record held when the log was opened.")
+    committed = Attribute(
+        "The commit index that the last record held when the log was opened, whether ``append`` or"
+        " ``append_records`` had stored it."
+    )
 
     def read(after: int) -> Iterator[Sequence[LogEntry]]:
         """Return the entries with a log index above ``after``, in order, as one batch for each
@@ -202,7 +218,10 @@ class IOplog(Interface):
 
     written = Attribute(
         "None, or a function that is called each time records have been written, with their first"
-        " and last log index and their bytes: it sends them to secondaries."
+        " and last log index and their bytes: it sends them to secondaries. A failover can still"
+        " remove these records. A wrapper that wants these calls declares ``written = None`` in its"
+        " class, assigns its own function to ``written`` of the wrapped log, and passes each call"
+        " on to ``self.written``."
     )
 
     def records(after: int, limit: int) -> bytes:
@@ -346,12 +365,21 @@ class IStorage(Interface):
     database, and ``finish_round``. Writers of several databases may be open at once, but only one
     of each. A method that returns a Deferred, here or in a writer, may be ``async`` instead.
     ``nuntwist.testing.StorageConformance`` tests an implementation.
+
+    Raise the exceptions of ``nuntwist.errors`` that the methods name; any other is also logged with
+    its traceback. After StorageUnavailable, the node keeps its log, shows the reason in ``nun-db
+    status``, and repeats a periodic snapshot. After StartError or CorruptData, it prints the
+    message and exits. The ``path`` of CorruptData may name any file, object or row.
+
+    A storage outside the data directory must keep other nodes out of its location, by storing and
+    comparing ``StorageSetup.node_id``.
     """
 
     held = Attribute("A dict of the SnapshotHeader of each snapshot, by the id of the database.")
 
     def open() -> None:
-        """Open the storage; after that ``held`` is complete. This may block.
+        """Open the storage; after that ``held`` is complete. This may block, so give network
+        calls a timeout.
 
         :raise StartError: if it cannot be used.
         :raise CorruptData: if it is damaged; nothing was changed.
@@ -361,7 +389,8 @@ class IStorage(Interface):
         database: Callable[[SnapshotHeader], None], entries: Callable[[Sequence[LogEntry]], None]
     ) -> Deferred[None]:
         """Load all snapshots, in ascending order of database id. This must block until it is done,
-        because the reactor may not run yet.
+        because the reactor may not run yet. The node cannot tell whether entries are missing or
+        damaged, so the storage must check that.
 
         :param database: called with the header of each snapshot.
         :param entries: called after each header with the entries of that snapshot, in batches of
@@ -383,6 +412,7 @@ class IStorage(Interface):
 
         :param changed: the partitions that will be written, perhaps none; the others are reused
             from the previous snapshot. None: all partitions are written, and nothing is reused.
+            The node asks for reuse only if a database is large, and few of its keys have changed.
         :raise ValueError: if ``changed`` is not None, and there is no previous snapshot, or that
             has more partitions. The node then calls again with None, so a storage that never reuses
             partitions may raise this whenever ``changed`` is not None.
@@ -393,14 +423,16 @@ class IStorage(Interface):
         """Called after a round of snapshots, when every database that needed a new snapshot has
         one, so that the storage can update a remote copy. If the storage has an attribute
         ``has_remote_copy`` that is true, its snapshots are then those of the whole node at one log
-        index.
+        index. Otherwise a node that has lost its data directory can find snapshots of different
+        moments, because the command ``snapshot`` can save single databases.
 
         :return: fires with None; fails with StorageUnavailable, and is then called again after the
             next snapshots.
         """
 
     def drop(database_id: int) -> Deferred[None]:
-        """Remove the snapshot of a database, if there is one, also from ``held``.
+        """Remove the snapshot of a database, if there is one, also from ``held``. A node also
+        drops all its snapshots when a full sync replaces its data.
 
         :return: fires with None. After a failure, a later round tries again if ``held`` has the id.
         """
@@ -420,7 +452,7 @@ class IStorageKind(Interface):
 
     def make(setup: StorageSetup) -> IStorage:
         """Create a storage; the node opens and closes it. A node with an empty data directory loads
-        its initial data from the snapshots in this storage.
+        its initial data from the snapshots in this storage. Workers use the built-in storage.
 
         :raise StartError: if the configuration does not allow it.
         """
@@ -452,8 +484,12 @@ class ISharedLog(Interface):
     def append(after: int, data: bytes) -> Deferred[bool]:
         """Compare and append: add an entry only if the number of the last entry is ``after``.
 
+        This must be one atomic step, also after a trim, because nothing else keeps a deposed
+        primary from writing.
+
         :return: fires with True when the entry is durable; with False if the last entry has another
-            number. After a failure or a cancellation, the entry may or may not have been appended.
+            number. After a failure or a cancellation, the entry may or may not have been appended;
+            the node then reads that number, and acknowledges the writes if it finds its entry.
             Fail with EngineRefuses if the engine is full or read-only: the primary then keeps its
             role and refuses writes at once, since no other node could append either.
         """
@@ -555,6 +591,7 @@ class IVoter(Interface):
     clock = Attribute("An IReactorTime with monotonic time, for all timers and for the lease.")
     last = Attribute(
         "The Position at which the log of this node ends. A greater one is more up to date."
+        " Compare whole positions, not only their log indexes."
     )
     epoch = Attribute("The highest Epoch that ``save_epoch`` has stored, also before a restart.")
     lease = Attribute(
@@ -596,11 +633,13 @@ class IElection(Interface):
     """Runs the election on one node, and reports which member of the replica set is primary.
 
     An implementation sets ``number`` and ``primary``, and then calls :meth:`IVoter.updated`. The
-    node does the replication. No method may block. Despite lost messages and crashes, an election
-    keeps these rules, which ``nuntwist.testing.ElectionConformance`` tests:
+    node does the replication. No method may block or be ``async``. An *epoch* is the term of one
+    primary. Despite lost messages and crashes, an election keeps these rules, which
+    ``nuntwist.testing.ElectionConformance`` tests:
 
     1. An epoch has one primary, which saves it first, and never resumes it after losing its role.
-       Its number is above that of every epoch in which that node has followed or been a primary.
+       Its number is above that of every epoch in which that node has followed or been a primary,
+       even if the coordinator has forgotten those.
     2. A node reports no primary of an epoch whose number is below that of its saved epoch.
     3. A new primary has every entry that a majority has acknowledged to an earlier primary.
     4. No node becomes primary while another one is primary and has a finite, unexpired lease.
@@ -608,6 +647,13 @@ class IElection(Interface):
        causes no election.
     6. A quorum elects a primary, if an eligible node has the entries. All connected nodes report
        that primary, including those that are not members yet.
+
+    A lock or a lease alone breaks rule 3, and loses acknowledged writes. Let each node first report
+    no primary, then save the new epoch, and only then publish ``voter.last``. Elect a node whose
+    log is at least as up to date as those of a quorum.
+
+    A node can have saved a later epoch than the current one, for instance before it joined. By
+    rules 2 and 6, it must then request an election with a higher number.
     """
 
     number = Attribute("The number of the current epoch, below ``2**63``; 0 before the first one.")
@@ -640,7 +686,7 @@ class IElection(Interface):
 
 class IElectionEvents(Interface):
     """Optional for an :class:`IElection`: notifications about members, connections and
-    replication."""
+    replication. The connection to a silent node closes only after NUN_SILENCE_TIMEOUT."""
 
     def update() -> None:
         """Called when the members or the peer connections may have changed."""
@@ -729,7 +775,13 @@ class IChangeListener(Interface):
     def position(db: LocalDatabase) -> str | Awaitable[str | None] | None:
         """Return the resume token (a ``Changes.position``) that the listener has saved, or None to
         receive all keys first. This is called when the node starts and, if ``primary_only`` is set,
-        each time the node becomes primary."""
+        each time the node becomes primary. A token is valid on every member of a replica set."""
 
     def changed(db: LocalDatabase, changes: Changes) -> Awaitable[None] | None:
-        """Handle changes."""
+        """Handle changes. Raise ``Refused`` for an expected failure, which is logged without a
+        traceback.
+
+        The call is a reset after ``position`` has returned None, after a restore or a full sync,
+        and if the position is over 100,000 entries old or no longer in the log. A dropped database
+        causes no call; if it is created again, the next call is a reset.
+        """

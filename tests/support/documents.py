@@ -17,9 +17,7 @@ _PLUGIN_HEADINGS = {
     "lists_plugin.py": "Commands",
     "cards_plugin.py": "Write validators",
     "titles_plugin.py": "Change listeners",
-    "other_disk_plugin.py": "Snapshot storage",
     "main_site_plugin.py": "Leader election",
-    "sqlite_plugin.py": "Log engines",
     "read_only_plugin.py": "The log of one node",
 }
 
@@ -81,8 +79,11 @@ def block(page: Path, language: str, heading: str) -> str:
 
 
 def install_plugin(name: str, package: Path) -> None:
-    """Copy the named plugin from docs/reference/plugins.md into a package."""
-    code = block(ROOT / "docs/reference/plugins.md", "python", _PLUGIN_HEADINGS[name])
+    """Copy a plugin from docs/reference/plugins.md or examples/backends/short into a package."""
+    if name in _PLUGIN_HEADINGS:
+        code = block(ROOT / "docs/reference/plugins.md", "python", _PLUGIN_HEADINGS[name])
+    else:
+        code = (ROOT / "examples/backends/short" / name).read_text()
     plugins = package / "twisted" / "plugins"
     plugins.mkdir(parents=True, exist_ok=True)
     (plugins / name).write_text(code)

@@ -37,6 +37,12 @@ _ROUTES: Final = ("events", "hello", "key")
 class Command:
     """A command of a plugin. Each takes a key and, optionally, a value.
 
+    The text that a classic client sends is read as JSON if possible, so ``5`` arrives as a number.
+    A client cannot make a command part of a larger transaction. The limits of a transaction
+    function apply, but those on reads and bytes count only ``query``, ``count`` and
+    ``remove_matching``. If a request is retried after a failover, a result of over 20 KiB is not
+    sent again.
+
     :ivar name: a word of lower-case letters, digits and hyphens.
     :ivar run: is called with a :class:`~nuntwist.app.Context`, the key, and the value or None. It
         returns a value for the client, or None. It runs on the primary, and must not wait.

@@ -22,7 +22,12 @@ from nuntwist.testing.conformance.election_simulation import (
 class ElectionConformance:
     """The tests that every election must pass. A subclass implements :meth:`make_kind`.
 
-    The nodes have the ids 1 to 3, and the addresses ``node-1:3014`` to ``node-3:3014``.
+    Three simulated nodes write, crash, freeze, and lose their connections. They have the ids 1 to
+    3, and the addresses ``node-1:3014`` to ``node-3:3014``. Time is simulated too, so an outside
+    coordinator needs a stand-in, which the election reaches through :meth:`call_coordinator`.
+
+    The suite cannot see a fault that needs more members, clocks that run at different speeds, or a
+    difference between the coordinator and its stand-in.
 
     :cvar leaders: the ids of the nodes that are eligible.
     :cvar patience: the simulated seconds within which a primary must be replaced.

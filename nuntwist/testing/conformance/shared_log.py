@@ -60,7 +60,8 @@ class SharedLogConformance:
     """Tests that every external log store (an *engine*, such as NATS or PostgreSQL) must pass. A
     subclass sets ``reactor`` and implements ``open``.
 
-    Each test uses new replica set names, so all tests may share one server.
+    Each test uses new replica set names, so all tests may share one server. The tests need
+    pytest-twisted. They inject no faults, so test the failovers of your engine yourself.
     """
 
     reactor: Any

@@ -1,4 +1,4 @@
-"""The example plugins of docs/reference/plugins.md, run in real nodes."""
+"""The plugins of docs/reference/plugins.md and examples/backends/short, run in real nodes."""
 
 import shutil
 import subprocess
@@ -159,6 +159,6 @@ def test_the_log_plugin_refuses_writes_once_its_file_exists(tmp_path: Path) -> N
 
 
 def test_the_test_of_a_storage_passes(tmp_path: Path) -> None:
-    code = block(ROOT / "docs/reference/plugins.md", "python", "Test a storage")
+    code = block(ROOT / "docs/reference/plugins.md", "python", "Conformance suites")
     (tmp_path / "test_storage.py").write_text(code)
     subprocess.run([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, check=True, timeout=120)

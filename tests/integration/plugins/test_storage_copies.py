@@ -1,4 +1,4 @@
-"""A node on the storage of docs/reference/plugins.md is copied, moved and repaired."""
+"""A node on the storage of examples/backends/short is copied, moved and repaired."""
 
 import shutil
 from collections.abc import Iterator
