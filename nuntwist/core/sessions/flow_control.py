@@ -13,6 +13,9 @@ A connection is *congested* while two pings are unanswered, or more than two str
 unconfirmed. Its watches then skip states. Only visitors and browsers get these pings; see
 ``Session.begin_flow_control``.
 
+A line that suddenly slows is noticed after about 1.2 s, and the client must first receive what was
+sent meanwhile. After a fall from 1 MB/s to 400 kbit/s, it is 10 to 25 s behind for a moment.
+
 Invariants:
 
 - A congested connection has an unanswered ping, whose pong can end the congestion, so no timer is

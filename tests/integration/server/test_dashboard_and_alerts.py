@@ -89,12 +89,17 @@ def test_the_rules_are_valid_and_pass_their_tests() -> None:
     promtool("test", "rules", DEPLOY / "alerts.test.yml")
 
 
-def test_each_alert_has_a_test_and_is_documented() -> None:
+def test_each_alert_has_a_test_and_a_description() -> None:
     alerts = {rule["alert"] for rule in GROUP["rules"]}
     tests = yaml.safe_load((DEPLOY / "alerts.test.yml").read_text())["tests"]
     assert {case["alertname"] for test in tests for case in test["alert_rule_test"]} == alerts
-    page = (ROOT / "docs/operations/monitoring.md").read_text()
-    assert set(re.findall(r"`(Nuntwist\w+)`", page)) == alerts
+    assert all(rule["annotations"]["description"] for rule in GROUP["rules"])
+
+
+def test_the_alerts_that_the_manual_names_exist() -> None:
+    manual = "".join(page.read_text() for page in (ROOT / "docs/operations").glob("*.md"))
+    named = set(re.findall(r"`(Nuntwist[A-Z]\w+)`", manual))
+    assert set() < named <= {rule["alert"] for rule in GROUP["rules"]}
 
 
 @needs_promtool

@@ -1,11 +1,12 @@
 """The memory budget, and the tables that must not grow with visitors who have left."""
 
+import re
 import weakref
 from dataclasses import replace
 
 from twisted.logger import capturedLogs, formatEvent
 
-from nuntwist.base.limits import Limits
+from nuntwist.base.limits import KEY_MEMORY, VISITOR_PERCENT, Limits
 from nuntwist.config import NodeConfig
 from nuntwist.core.sessions.cpu_usage import REMEMBERED, CpuAccounts
 from nuntwist.model.access.rules.definitions import Rate
@@ -82,6 +83,18 @@ def test_the_manual_has_the_limits_of_the_code() -> None:
     assert formatEvent(events[0]) in manual
 
 
+def test_the_keys_that_the_manual_plans_for_fill_three_quarters_of_the_limit() -> None:
+    manual = (ROOT / "docs/operations/limits.md").read_text()
+    (row,) = re.findall(r"(?m)^\| keys to plan for, .* 100 bytes together \|(.*)\|$", manual)
+    planned = [int(cell.replace(",", "")) for cell in row.split("|")]
+    fitting = [of_serve(mebibytes).data // (100 + KEY_MEMORY) for mebibytes in (256, 512, 2048)]
+    for keys, limit in zip(planned, fitting, strict=True):
+        assert 0.7 * limit <= keys <= 0.75 * limit
+    refused_from = round(fitting[1] * VISITOR_PERCENT // 100, -4)
+    assert f"On 512 MiB, that happens near {refused_from:,} keys" in manual
+    assert f"{planned[1]:,} small keys" in (ROOT / "docs/operations/choose.md").read_text()
+
+
 def test_an_upgrade_lowers_no_limit_for_data() -> None:
     """The numbers are the limits of 2.1.0, in bytes."""
     assert of_serve(256).data >= 23_674_880
@@ -113,7 +126,7 @@ def test_explicit_connections_count_with_their_memory_in_caddy() -> None:
     assert of_domain(470, max_connections=250, max_memory=100 * MIB).excess == 0
 
 
-def test_the_reference_of_a_domain_has_the_limits_of_the_code() -> None:
+def test_the_guide_to_a_domain_has_the_limits_of_the_code() -> None:
     guide = (ROOT / "docs/operations/domain.md").read_text()
     for programs in ("caddy", "caddy,accounts"):
         budgets = [of_domain(mebibytes, programs) for mebibytes in (470, 960, 1960, 3900)]
