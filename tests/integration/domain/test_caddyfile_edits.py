@@ -16,7 +16,7 @@ from tests.support.documents import ROOT
 from tests.support.processes.harness import LIMIT, Process
 from tests.support.processes.ports import free_ports
 
-DOMAIN_REFERENCE = (ROOT / "docs/operations/domain.md").read_text()
+DOMAIN_GUIDE = (ROOT / "docs/operations/domain.md").read_text()
 NEXTJS_GUIDE = (ROOT / "docs/guide/nextjs.md").read_text()
 (NEXTJS_LINES,) = re.findall(r"(?s)```caddyfile\n(.*?)```", NEXTJS_GUIDE)
 CDN = "127.0.0.9"
@@ -69,7 +69,7 @@ def site(
 def test_the_accounts_server_and_nextjs_see_the_visitors_behind_a_cdn(
     tmp_path: Path, sender: str, visitor: str
 ) -> None:
-    guide = DOMAIN_REFERENCE.replace("192.0.2.0/24", f"{CDN}/32")
+    guide = DOMAIN_GUIDE.replace("192.0.2.0/24", f"{CDN}/32")
     (directive,) = re.findall(r"trusted_proxies .*", guide)
     (trusted,) = re.findall(r"NUN_TRUSTED_PROXIES=(.*)", guide)
     with served(AccountsServer) as pages:

@@ -1,4 +1,4 @@
-"""Instances heal themselves when a host fails. docs/operations/instances.md has the results."""
+"""Instances heal themselves when a host fails. docs/operations/instances.md has a summary."""
 
 import itertools
 import json
