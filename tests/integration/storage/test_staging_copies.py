@@ -22,9 +22,8 @@ from tests.support.servers.s3 import objects_under
 GUIDE = ROOT / "docs/operations/staging.md"
 BACK_UP, RESTORE = blocks(GUIDE, "sh", "Copy a bare node")
 CHECK = block(GUIDE, "sh", "Check the copy")
-COPIES = ROOT / "docs/operations/staging.md"
-COPY_DIRECTORY = block(COPIES, "sh", "Copy from a data directory or a cloned disk")
-DECLARE_COPY, _DECLARE_MOVED = blocks(COPIES, "sh", "If a node reports that it was copied or moved")
+COPY_DIRECTORY = block(GUIDE, "sh", "Copy from a data directory or a cloned disk")
+DECLARE_COPY, _DECLARE_MOVED = blocks(GUIDE, "sh", "If a node reports that it was copied or moved")
 
 
 def single_node(production: Production) -> list[Process]:
