@@ -9,9 +9,14 @@ printed table. A *turn* is one measurement of one server. In a *round*, each ser
 A *run* is a series of rounds on newly started servers. The *depth* is the number of pipelined
 commands in a batch.
 
+The report prints the docstring of a group's module above its table. So that docstring gives the
+method, and the reasons for a missed target, in a form that is also valid Markdown. If a module has
+several tables, ``Section.described_by`` names the functions whose docstrings are printed instead.
+
 The folders are:
 
 - ``harness``: the servers as child processes, the load generators, the targets and the report;
+- ``browser``: real pages in Chromium;
 - ``single_node``: throughput, memory, durability and snapshots of one node;
 - ``cluster``: replication, failover, engines and links;
 - ``web_pages``: the load of browsers, such as writes under rules, watches, crowds and attacks.

@@ -8,7 +8,6 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
 from pathlib import Path
 
 import psutil
@@ -74,8 +73,13 @@ TREE = Path(__file__).resolve().parent.parent
 def sections(selected: set[str]) -> list[Section]:
     """Return all sections of the results. Some leave out the groups that are not ``selected``."""
     dialect = [
-        Section(f"JSON dialect: {name}", {name}, partial(json_dialect.run, group=name))
-        for name in json_dialect.GROUPS
+        Section(
+            f"JSON dialect: {name}",
+            {name},
+            partial(json_dialect.run, group=name),
+            described_by=experiments,
+        )
+        for name, experiments in json_dialect.GROUPS.items()
     ]
     rates = partial(throughput.run, groups=selected)
     return [
@@ -88,14 +92,18 @@ def sections(selected: set[str]) -> list[Section]:
         Section("CPU time", {"processor"}, processor.run, runs=3, takes_revision=True),
         Section("Requests", {"requests"}, single_requests.run, runs=3, takes_revision=True),
         Section("Hostile clients", {"hostile"}, hostile.run),
-        Section("Attacks", {"attacks"}, lambda bench: chain(*attacks.parts(bench)), runs=1),
+        Section("Attacks", {"attacks"}, attacks.run, runs=1),
         Section("Linked sites", {"links"}, links.run, runs=1),
         Section("Snapshots", {"snapshot"}, snapshots.run, runs=1),
         Section("S3", {"s3"}, s3.run, runs=1),
         Section("Throughput", set(throughput.TITLES), rates, runs=3, takes_revision=True),
         Section("Fan-out", {"fanout"}, fanout.run, runs=3, takes_revision=True),
         Section(
-            "Fan-out of a pattern", {"patterns"}, json_dialect.run_fan_out, takes_revision=True
+            "Fan-out of a pattern",
+            {"patterns"},
+            json_dialect.run_fan_out,
+            takes_revision=True,
+            described_by=[json_dialect.run_fan_out],
         ),
         Section("Delivery", {"delivery"}, delivery.run, runs=3, takes_revision=True),
         Section("One change", {"last-watcher"}, last_watcher.run, runs=3, takes_revision=True),
@@ -117,9 +125,28 @@ def sections(selected: set[str]) -> list[Section]:
         Section("Small range reads", {"ranges"}, range_reads.run, runs=1),
         Section("Jobs", {"jobs"}, jobs.run, runs=1, takes_revision=True),
         Section("Slow corners", {"corners"}, corners.run, runs=3),
-        Section("A small machine", {"small"}, small_machine.run, runs=1, takes_revision=True),
-        Section("Backups on a small machine", {"small-backup"}, small_machine.run_backup, runs=1),
-        Section("A machine of 2 GiB", {"small-2048"}, small_machine.run_larger, runs=1),
+        Section(
+            "A small machine",
+            {"small"},
+            small_machine.run,
+            runs=1,
+            takes_revision=True,
+            described_by=[small_machine.run],
+        ),
+        Section(
+            "Backups on a small machine",
+            {"small-backup"},
+            small_machine.run_backup,
+            runs=1,
+            described_by=[small_machine.run_backup],
+        ),
+        Section(
+            "A machine of 2 GiB",
+            {"small-2048"},
+            small_machine.run_larger,
+            runs=1,
+            described_by=[small_machine.run_larger],
+        ),
         Section("Files", {"files"}, files.run, runs=1),
         Section("Failover", {"failover"}, failover.run, runs=1),
         Section("Full sync", {"sync"}, sync.run, runs=1),
@@ -141,8 +168,9 @@ ON_REQUEST = {"audience", "k6", "s3", "signed-in", "small-2048"}
 INTRODUCTION = """# Benchmark results
 
 Compare only the ratios, because machines differ by a factor of three. The baseline is Redis, unless
-a row or [the description of its group](README.md#what-is-measured) names another. A target inside
-[the spread](README.md#ratios-and-their-spread) is "unclear".
+a row or the text above its table names another. [The setup](README.md#the-setup) is the same for
+all tables. A target inside [the spread](README.md#ratios-and-their-spread) is "unclear", and
+[the missed targets](#missed-targets) are listed at the end.
 """
 OPEN_FILES = 13_000
 FAILURES = (ServerError, LoadError, OSError, subprocess.SubprocessError, psutil.Error)
@@ -290,6 +318,8 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
     text = f"{report.heading(known)}\n"
     print(text, end="", flush=True)
     rows: list[Row] = []
+    tables: dict[str, list[Row]] = {}
+    ending = ""
     failures: list[str] = []
     for section in sections(options.only):
         if not section.groups & options.only:
@@ -303,8 +333,13 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
             continue
         rows += new_rows
         failures += new_failures
-        table = report.table(new_rows, names, targets=options.action == "run")
-        new_text = f"\n## {section.title}\n\n{table}\n"
+        tables[section.title] = new_rows
+        new_text = f"\n## {section.title}\n"
+        # The methods and the targets refer to baselines that an earlier revision replaces.
+        if earlier is None:
+            new_text += f"\n{section.method}\n"
+            ending = report.missed_targets(tables)
+        new_text += f"\n{report.table(new_rows, names, targets=earlier is None)}\n"
         new_text += report.steal_warning(report.steal_seconds() - stolen_before, elapsed)
         if new_failures:
             new_text += "\nThe rest of this benchmark has failed.\n"
@@ -318,7 +353,8 @@ def _main(options: argparse.Namespace, directory: Path) -> int:
             "failures": failures,
         }
         # A whole run takes long, so an interrupted one keeps what it has measured.
-        _write(options, text, data)
+        _write(options, text + ending, data)
+    print(ending, end="")
     if options.plot:
         say(plot.draw(rows, options.plot))
     for failure in failures:

@@ -1,7 +1,13 @@
-"""Runs the k6 load test against temporary nodes.
+"""Runs a script for the load-testing tool k6 against temporary nodes.
 
-The results appear either in k6's own report or in the benchmark table. If k6 is not on the PATH, a
-message is printed and the test is skipped.
+In ``benchmarks/k6/watch.js``, each of 200 users watches a key of its own, sets it, waits for the
+change, and pauses for 100 ms. The pause caps the rate at 2,000 changes a second, so compare the
+delays and the CPU time. The script reads a clock with steps of 1 ms, and its delays include the
+time that k6 itself needs. A round lasts at least 3 s.
+
+``python -m benchmarks k6`` runs one node for 30 s instead, with k6's own report and thresholds. The
+header of the script shows how to test a node that is running already. Install k6 from conda-forge
+or from Grafana; without it, the group is left out.
 """
 
 import json

@@ -3,6 +3,10 @@ what a page with many watches costs.
 
 Unless its title names the node, a time includes only the processes of Chromium or of Node.js. The
 baseline is from the same run, or else the client and the node of an earlier revision.
+
+Where the time should be linear, a row compares two sizes of the same work. The page with many
+watches has ``persist`` and 999 quiet watches; its clock skips 30 s, and one other key changes. The
+group needs ``chromium`` and Node.js.
 """
 
 import shutil

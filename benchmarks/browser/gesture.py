@@ -1,12 +1,30 @@
 """Measures the time from a click in one Chromium page to the callback of a watch in another.
 
-::
+Two anonymous visitors have the same page open, in separate processes. Each click writes a small
+item of a list, without throttling. The *small* page watches a list of 20 items. The *large* page
+has 1,000 watches: one for a list of 10,000 items, and 999 for single keys. Both request 60
+animation frames a second. The callback changes one line of text, so no figure includes the
+rendering of a list.
 
-    writer ── line ── node, or relay ── line ── reader
+A proxy gives each page a network connection of its own, called a *line*:
 
-Each page has a line of its own, so a change needs at least one whole round trip. The pages take the
-times themselves, so these include the browser's handling of the input, but not Playwright's. The
-first load is timed in a browser without Playwright.
+- The *fast* line has no delay and no limit.
+- The *distant* line adds a round trip of 100 ms.
+- The *slow* line carries 400 kbit/s in each direction.
+- The *saturated* line is the slow one, but the receiving page also watches a value of 10 kB that
+  changes 20 times a second. That is four times as much as the line carries.
+
+The proxy queues what a line cannot carry, and loses no packets. It simulates neither the handshake
+nor the slow start of TCP, so a real first load takes several more round trips. Chromium and the
+proxy share one core, and the server has the other.
+
+The baseline is a relay that only passes each message on. The target is a median of at most two
+animation frames above the relay's. A round has 10 clicks. The saturated line is measured only once,
+with 20 clicks in its first 10 s.
+
+The pages take the times themselves, so these include the browser's handling of the input, but not
+Playwright's. The first load is timed in a browser without Playwright, whose connection to DevTools
+slows a page down. The group needs ``chromium``.
 """
 
 import base64

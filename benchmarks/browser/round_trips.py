@@ -1,4 +1,9 @@
-"""Counts the round trips that a new visitor waits for data, including the handshakes of TCP."""
+"""Counts the round trips that a new visitor waits for data, including the handshakes of TCP.
+
+A proxy counts them for the two pages of the group ``gesture``, and for the first visit to an
+application that ``nun-db init`` has created. TLS, DNS and slow start are not included. The group
+needs ``chromium``.
+"""
 
 from collections.abc import Iterator
 from functools import partial

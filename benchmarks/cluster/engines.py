@@ -2,6 +2,10 @@
 
 The engines are real, and flush each append: three NATS servers, or PostgreSQL with a synchronous
 standby. They share the core of the load generator.
+
+The figure is the time from a write until a watcher on another node receives it, at 500 writes a
+second. The nodes share the other core. The baseline is a replica set without an engine, which the
+rows call "Bully" after its election algorithm. An engine that is not installed is left out.
 """
 
 import os

@@ -4,6 +4,8 @@ A replica set of three with default settings receives sequential writes at every
 is killed with SIGKILL. The result is the time from the kill until a surviving node acknowledges a
 write that was sent after the kill. The killed node is then restarted, and when all nodes have
 caught up, the new primary is killed.
+
+All three nodes share one core.
 """
 
 import signal

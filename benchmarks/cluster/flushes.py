@@ -1,8 +1,16 @@
 """How many flushes of the node's log a client waits for.
 
-The nodes' flushes are replaced by a sleep of a known length, and each figure is a median wait
-divided by that length. It includes the CPU time of the request, which is negligible only beside the
-longest flush. So only the rows of that flush have targets.
+The nodes' flushes are replaced by a sleep of 0.2, 2 or 20 ms, and each figure is a visitor's median
+wait divided by that length. On one node or three, with ``NUN_DURABILITY=disk``, the wait ends when
+another visitor's watch has the change or the message. With three nodes, that watcher is on a
+secondary. On an engine, the wait ends with the response. An engine that is not installed is left
+out.
+
+In the rows "with other writes", a back end also writes about 1,000 times a second. A write then
+waits for the rest of the running flush and for its own, which makes 1.5 flushes on average.
+
+A wait also includes the CPU time of the request, and the real flush of an engine. These times are
+negligible only beside the longest flush, so only its rows have targets.
 """
 
 import os

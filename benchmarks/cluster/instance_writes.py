@@ -2,6 +2,11 @@
 
 The writes arrive singly, so each has a commit of its own. They are divided evenly among the
 instances, as a load balancer would divide them.
+
+The instances have accounts, and PostgreSQL has a synchronous standby. One visitor on each instance
+increments a key, and nobody watches. The CPU time that the processes use without any writes has its
+own rows, and is subtracted from the others. The instances are not pinned, and PostgreSQL shares the
+core of the load generator. The group is left out if PostgreSQL is not installed.
 """
 
 import itertools

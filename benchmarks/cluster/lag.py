@@ -4,6 +4,8 @@ In a replica set of three, one connection writes a key at a fixed rate, and anot
 on a secondary. The arrival of the response and of the event is timed for each write. A negative lag
 (the event came first) counts as zero. One loop takes both times, so a busy load generator delays
 both alike.
+
+The write concern is ``primary``, and all three nodes share one core.
 """
 
 import select

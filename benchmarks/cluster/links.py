@@ -6,6 +6,12 @@ catching up and the first sync take.
 Each deployment, or *site*, is one node. The *source* receives the writes and runs on the servers'
 core. The *receiver* connects to the source and shares the core of the load generator, so that it
 takes no CPU time from the source.
+
+The link passes through a proxy, which can delay it by 100 ms each way, or block it. The time to
+catch up begins when the proxy accepts the link again.
+
+A longest wait is the CPU time that the node uses between a request and its response, which other
+processes do not affect. The requests that measure it are included in the CPU time of the sync.
 """
 
 import json

@@ -3,6 +3,10 @@
 Each is compared with a Redis that has as many replicas. For the concern ``primary``, Redis
 replicates asynchronously. For ``majority``, ``WAIT 1`` follows every batch, because a majority of
 two or three nodes includes one replica.
+
+The load is that of the group ``set``. **All nodes share one core**, and so do Redis and its
+replicas. With two replicas, that core processes each write three times, so both systems would be
+faster on separate machines.
 """
 
 import random

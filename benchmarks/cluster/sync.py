@@ -7,6 +7,8 @@
   take on separate machines. The memory of both is sampled every 20 milliseconds, and the peak is
   reported relative to the memory that the data needs.
 - *partial*: the new node is stopped, misses 100,000 writes, and is started again.
+
+A sync that resumes after a lost connection is not measured.
 """
 
 import socket

@@ -7,7 +7,7 @@ import platform
 import re
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import psutil
@@ -103,10 +103,13 @@ def table(
     head = ["measure", *names, "ratio", "spread", "rounds"]
     head += ["to reach", "reached"] if targets else []
     head += [f"cpu % {name}/load" for name in names]
-    lines = [head, *(cells(row, targets) for row in rows)]
-    widths = [max(3, *map(len, column)) for column in zip(*lines, strict=True)]
+    return _aligned(head, [cells(row, targets) for row in rows])
+
+
+def _aligned(head: list[str], body: list[list[str]]) -> str:
+    """Return a Markdown table in which all columns but the first are aligned to the right."""
+    widths = [max(3, *map(len, column)) for column in zip(head, *body, strict=True)]
     rule = ["-" * widths[0], *("-" * (width - 1) + ":" for width in widths[1:])]
-    lines.insert(1, rule)
     return "\n".join(
         "| "
         + " | ".join(
@@ -114,8 +117,41 @@ def table(
             for column, (text, width) in enumerate(zip(line, widths, strict=True))
         )
         + " |"
-        for line in lines
+        for line in (head, rule, *body)
     )
+
+
+def missed_targets(tables: Mapping[str, Sequence[Row]]) -> str:
+    """Return the last section of the results, which lists the rows that miss their target.
+
+    :param tables: the rows of each table, by its title.
+    """
+    body = [[title, *miss] for title, rows in tables.items() for miss in _misses(rows)]
+    if body:
+        listing = _aligned(["table", "measure", "result", "to reach"], body)
+        text = f"The text above each table gives the reasons that are known.\n\n{listing}"
+    else:
+        text = "No target is missed."
+    return f"\n## Missed targets\n\n{text}\n"
+
+
+def _misses(rows: Sequence[Row]) -> Iterator[tuple[str, str, str]]:
+    """Yield the title, the result and the target of each row that misses its target."""
+    parent = ""
+    for row in rows:
+        if row.title.startswith(" "):
+            # An indented title continues the last one that is not indented.
+            title = f"{parent}: {row.title.strip()}"
+        else:
+            title = parent = row.title
+        target = row.target
+        if target is None or row.reached != "NO":
+            continue
+        if target.is_ratio and row.ratio is not None:
+            result = ratio(row.ratio, target)
+        else:
+            result = figure(row.ours, row.unit)
+        yield title, result, goal(target, row.unit)
 
 
 def steal_seconds() -> float:

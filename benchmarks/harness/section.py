@@ -1,6 +1,7 @@
 """Repeats a benchmark on new servers, alone or in alternation with an earlier revision."""
 
-from collections.abc import Callable, Iterator
+import inspect
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -18,6 +19,8 @@ class Section:
     :ivar runs: the default number of runs. It is lower for benchmarks that take minutes.
     :ivar takes_revision: whether ``measure`` takes the source tree of an earlier revision as a
         second argument, and compares with it by itself. Otherwise whole runs alternate.
+    :ivar described_by: the functions whose docstrings give the method, if the module of ``measure``
+        has several sections. Otherwise the docstring of that module gives it.
     """
 
     title: str
@@ -25,6 +28,14 @@ class Section:
     measure: Callable[..., Iterator[Row]]
     runs: int = ENOUGH_ROUNDS
     takes_revision: bool = False
+    described_by: Sequence[Callable[..., object]] = ()
+
+    @property
+    def method(self) -> str:
+        """How the rows are measured, as Markdown."""
+        function = self.measure.func if isinstance(self.measure, partial) else self.measure
+        sources: Sequence[object] = self.described_by or [inspect.getmodule(function)]
+        return "\n\n".join(_as_markdown(inspect.getdoc(source) or "") for source in sources)
 
     def rows(self, bench: Bench, earlier: Path | None) -> Iterator[Row]:
         """Yield the rows of all runs, which ``pool_rows`` can combine.
@@ -51,3 +62,9 @@ class Section:
                     our_row.title.partition(" beside ")[0] if our_row.baseline else our_row.title
                 )
                 yield replace(our_row, title=title.rstrip(","), baseline=their_row.ours)
+
+
+def _as_markdown(docstring: str) -> str:
+    """Return the prose of a docstring, without its fields such as ``:param``."""
+    prose = docstring.partition("\n\n:")[0]
+    return prose.replace("``", "`")

@@ -1,5 +1,14 @@
 """The Python client: its reads and writes compared with redis-py, its requests for many watches,
-and the start of ``nun-db``."""
+and the start of ``nun-db``.
+
+For the rate of writes, 1 or 100 tasks call ``set`` in a loop, and wait for each response. The reads
+are sent one at a time. The baseline of ``nun-db get`` is a process that only imports its libraries:
+asyncio, click, msgspec and websockets.
+
+The ``get`` of the asyncio client misses its target. About half of its time is spent in the node,
+which needs four times as much CPU time for it as Redis. In a profile of the client, no step stands
+out.
+"""
 
 import asyncio
 import multiprocessing

@@ -1,5 +1,9 @@
 """The CPU time of uncommon work that can easily become slow: large values, many live queries, the
-pytest fixture, and a transaction that alternates writes and queries."""
+pytest fixture, and a transaction that alternates writes and queries.
+
+Where the time should be linear, a row compares two sizes of the same work. The test with the
+fixture ``nuntwist_app`` has a signed-in visitor.
+"""
 
 import subprocess
 import sys

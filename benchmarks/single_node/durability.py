@@ -4,6 +4,14 @@ Six servers run side by side and take turns: the node with ``os``, ``interval`` 
 Redis with ``appendfsync`` ``no``, ``everysec`` and ``always``. With ``disk`` and ``always`` each
 response waits for a flush. All connections share that flush, so the rate depends on their number.
 Only these two servers are also measured with pipelining.
+
+The target for one connection applies to a file system with a journal.
+
+The rows with ``disk`` can miss their targets because both servers wait for the same disk, and the
+node needs more CPU time between two flushes. So the ratio falls on a slow core, and rises on a slow
+disk. The largest costs are the system calls that poll the sockets, send the responses and flush the
+log. Joining the records of a flush into one write, or committing at another number of waiting
+sessions, makes no measurable difference.
 """
 
 import random

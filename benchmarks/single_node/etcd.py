@@ -1,4 +1,15 @@
-"""The rates of durable writes and of deliveries, compared with etcd through gRPC."""
+"""The rates of durable writes and of deliveries, compared with etcd through gRPC.
+
+The baseline is a single etcd server with its default settings, which also flushes each write before
+it responds. It is pinned to the same core as the node. It could use several cores, so these rows
+compare what one core achieves. Unlike the node, etcd keeps every earlier value of a key.
+
+The writes are those of the group ``set`` without pipelining, and etcd gets a ``Put`` for each. The
+deliveries are measured as in the group ``fanout``. In both of their rows, each watcher of etcd has
+its own connection, and a ``Watch`` on one key. The same loops in C drive both servers.
+
+The group is left out if etcd is not installed; Debian has it in ``etcd-server``.
+"""
 
 import random
 from collections.abc import Iterator

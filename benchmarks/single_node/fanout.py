@@ -3,6 +3,17 @@
 The node's watchers are WebSocket connections, and receive two text frames for a change: ``changed``
 and ``changed-version``. The watchers of Redis are subscribers over TCP, and receive one message.
 Either counts as one delivery. The next write is sent when the last watcher has its event.
+
+Large audiences miss the target for these reasons:
+
+- After each change, the node waits up to a millisecond to see whether other clients need the time.
+  That lowers the ratio, because this benchmark writes only when every watcher has the previous
+  change.
+- The watchers that the node serves during the flush of a change cost more, because their message
+  has to be queued. Waiting for the flush instead would save 4 % with 1,000 watchers, but on a slow
+  disk it would delay many changes by another flush.
+- An event for more than 1,024 classic watchers goes through a queue for each watcher, so that the
+  node can serve other clients in between.
 """
 
 import socket

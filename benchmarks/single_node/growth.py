@@ -2,6 +2,9 @@
 
 The keys are ``rooms/N/M``, 20 to a room, and each value has a field ``votes``. They are written in
 random order. All times are CPU time of the node, unless the title of a row says otherwise.
+
+The baseline is the node with 1,000 keys. The longest wait while an index is built is the CPU time
+that the node uses between a request and its response, which other processes do not affect.
 """
 
 import random

@@ -1,4 +1,13 @@
-"""Measures the cost of running a background job, and how much a CPU-bound job delays clients."""
+"""Measures the cost of running a background job, and how much a CPU-bound job delays clients.
+
+Jobs are either ``async`` functions, or plain functions that run in a child process of the node.
+There are three experiments:
+
+- 2,000 empty jobs become due together. The CPU time is that of both processes, and does not include
+  scheduling the jobs.
+- One plain job writes as fast as it can.
+- One plain job computes, while a client reads. The baseline is an idle node.
+"""
 
 import statistics
 import time

@@ -1,4 +1,8 @@
-"""The resident memory that an idle connection costs a server, averaged over thousands."""
+"""The resident memory that an idle connection costs a server, averaged over thousands.
+
+The memory is read before and after 5,000 connections are opened. The servers do not take turns:
+each run measures first one and then the other.
+"""
 
 import socket
 import time

@@ -8,6 +8,11 @@ how much that is.
 A server is filled at a moderate rate (50,000 writes a second) while the probe runs, so that the
 pauses for growing hash tables and garbage collection show. The steps are: fill, idle, load, list
 keys, kill and restart (from the log), stop and restart (from the files that the stop wrote).
+
+The load is 25,000 writes and 25,000 reads a second. The memory of a key is the growth of the
+resident memory, divided by the number of keys. A restart lasts from the start of the process to the
+first successful read. The servers do not take turns: each run measures first one and then the
+other.
 """
 
 import random

@@ -1,8 +1,9 @@
 """Measures the CPU time per operation, which depends less on other load than throughput does.
 
-A *load* is a context manager that takes a list of nodes and connects to the last one. It yields a
-function that takes one measurement: the CPU time per operation, summed over all the nodes, in
-microseconds. In a comparison, the working tree and the earlier revision are measured alternately.
+Each round has a fixed number of operations, and the time is summed over all nodes that take part.
+The rows are measured one after the other, so the machine's speed may change between them. To
+compare the deliveries of the two dialects reliably, a further row measures both in alternation. A
+watcher responds to pings only where the title of its row says so.
 """
 
 import ctypes
@@ -26,6 +27,8 @@ from benchmarks.web_pages import json_dialect
 
 type Turn = Callable[[], float]
 type Load = Callable[[Bench, Sequence[Node]], AbstractContextManager[Turn]]
+"""A workload, which connects to the last of the nodes. It yields a function that takes one
+measurement: the CPU time per operation, summed over all the nodes, in microseconds."""
 type Command = Callable[[Node, bytes, int, int], Request]
 """A function that encodes one command. Its arguments are the node, a key, the command's sequence
 number, and the sequence number of the first command in the same batch."""

@@ -3,6 +3,9 @@
 The S3 server is SeaweedFS on this machine, so no result includes a network. A log in S3 needs at
 least one conditional PUT for each batch of writes, so that request is compared with a whole
 ``set``.
+
+SeaweedFS (``weed``) shares the core of the load generator. The group is left out if it is not
+installed.
 """
 
 import importlib.util

@@ -2,6 +2,8 @@
 
 The node gets them in the JSON dialect, as its clients encode them. A request that comes alone pays
 for a whole iteration of the event loop, and a write for a whole flush.
+
+Redis gets ``GET``, ``SET``, ``MULTI`` and ``PUBLISH``, and checks no rules.
 """
 
 import socket

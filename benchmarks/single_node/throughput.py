@@ -3,6 +3,10 @@
 Both servers write their logs, and are measured alternately in short turns. The key space
 has 100,000 keys, which all exist before the first measurement. Writes over WebSocket are compared
 with Redis writes over TCP at the same pipeline depth.
+
+A key has 16 bytes, and a value has 20. Each connection sends a batch of commands, waits for all
+responses, and sends the next batch. The *depth* is the size of a batch. Over WebSocket, each
+command has its own masked frame.
 """
 
 import random

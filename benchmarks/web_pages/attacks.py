@@ -1,9 +1,24 @@
 """Measures how much an honest client is delayed when anonymous users try to stall a node.
 
-The node has the tutorial's access rules, and the attacks are those of
-``tests/support/inputs/attacks.py``. A wait is measured as the CPU time that the honest client's
-node uses between a request and its response, so that other nodes on the same core do not inflate
-it.
+The node has the tutorial's access rules. An honest visitor, the *reader*, gets one key 200 times a
+second. A wait is measured as the CPU time that the reader's node uses between a request and its
+response, so that other nodes on the same core do not inflate it. These are the attacks of
+``tests/support/inputs/attacks.py``:
+
+1. **Costly requests.** Sixteen connections repeat the costliest requests that are known.
+2. **Many live queries**, which the rows call *windows*. Each of 30 users opens 200 different live
+   queries over the same cards. An honest visitor then votes for 49 cards in one transaction, so the
+   node has to update all those queries.
+3. **A recursive schema.** A visitor writes a small tree that violates the key's JSON schema only at
+   its deepest leaf. The node may prevent the attack by refusing that schema.
+4. **Long bounds.** Visitors fill the memory for watches with live queries whose options ``from``
+   and ``to`` are very long. Then the admin, a back end and a visitor from another IP address each
+   try to start a watch.
+5. **Refused merges.** Visitors merge 1 MB of nested objects into a key whose value is limited to 50
+   bytes.
+6. **Logins.** Visitors log in with a malformed token that looks like a signed one.
+
+``tests/integration/security/test_attacks.py`` checks the outcomes of the attacks 2 to 6.
 """
 
 import contextlib
@@ -28,13 +43,10 @@ WATCH_MEMORY = 832 << 20
 SMALL_MACHINE = 512 << 20
 
 
-def parts(bench: Bench) -> Iterator[Iterator[Row]]:
-    """Yield an iterator of results for each attack.
-
-    Each attack has its own nodes, so one that fails does not affect the others.
-    """
+def run(bench: Bench) -> Iterator[Row]:
+    """Measure each attack on nodes of its own."""
     for attack in (_costly, _costly_in_a_set, _windows, _tree, _bounds, _patches, _logins):
-        yield attack(bench)
+        yield from attack(bench)
 
 
 class _Board:

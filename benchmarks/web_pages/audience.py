@@ -1,8 +1,22 @@
 """An audience on a node with workers: it arrives, rests, and receives one change.
 
-Each visitor has its own IP address, and watches a shared pattern and its room. The audience arrives
-three times, each time at a new node. The first arrival is sudden, and finds how many visitors this
-machine admits in a second. The other two are at a sustainable rate and at twice that rate.
+The node uses both cores, and its CPU time is the sum of all its processes. Each page has its own IP
+address, and logs in anonymously without TLS. It watches one pattern that all pages share, and the
+keys of a room that 20 pages share. The load generator is one process, so ``ulimit -n`` must exceed
+``--pages``. These are the phases:
+
+1. **Calibration.** All pages connect at once, to find how many the node admits in a second. Three
+   quarters of that is the *sustainable rate*.
+2. **Arrival.** The pages arrive at a new node at that rate. The connections of each process are
+   then counted, to see how evenly they are spread.
+3. **Idle time.** The pages only keep their connections alive, for 30 s times ``--seconds``. The
+   node pings each page every 25 s, so a shorter time may miss that cost.
+4. **One change.** The admin sets a key that all pages watch, once in each round.
+5. **Overload.** The pages arrive at a new node at twice the sustainable rate. The baseline is the
+   arrival in phase 2.
+
+A page gives up and retries only after it has waited for over half a minute. To see that, choose an
+audience that needs well over a minute to be admitted.
 """
 
 import contextlib

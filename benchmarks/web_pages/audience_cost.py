@@ -1,10 +1,25 @@
 """Measures the CPU time that a node needs to keep an audience of one large pattern current.
 
-The pages compress and have a round trip, so their connections become congested as those of browsers
-do. Each hundredth page applies all its changes, and its rows are compared with the written ones.
+The pattern has 2,000 keys, whose values are called *rows* here, and compress as prose does. The
+pages compress, and have round trips of 20 to 300 ms, so their connections become congested as those
+of browsers do. Each figure is the node's CPU time until all pages are current, in one of these
+cases:
+
+1. The pages have already logged in, and begin to watch the pattern within 2 s.
+2. A back end changes all rows, in transactions of 100.
+3. The back end changes all rows one by one, within 2 s.
+4. The pages have been offline while 500 rows changed, and resume their watches within 2 s.
+5. The back end repeats the transactions, but each page also watches a key of its own, and each
+   transaction changes the keys of a tenth of the pages.
 
 The baseline of each case is its *floor*: the CPU time of the same writes without watchers, plus
-that of a bare loop which sends as many bytes as the pages have received.
+that of a bare loop which sends as many bytes as the pages have received. A first load is far above
+its floor: the pages share the encoded rows, but the node still goes through the keys for each page,
+under that page's rights.
+
+A back end sends a request every 10 ms throughout. Each hundredth page applies all its changes, and
+its rows are compared with the written ones. How many changes the node merges into one message
+depends on timing, so single runs can differ widely.
 """
 
 import json

@@ -1,9 +1,28 @@
 """A live event with the tutorial's application: a crowd arrives, votes, and survives a restart.
 
-Each simulated browser publishes its name, and watches the number of visitors, a few names and the
-top 20 cards. So every writer is also a watcher. Each phase has a time limit. If the node is
-overloaded, the results are those reached by then, and an unfinished wait counts with its duration
-so far.
+The board has 100 cards. Each simulated page logs in anonymously, and stores its name in an
+ephemeral key. It watches the number of visitors, five names and the top 20 cards, and is *current*
+when all that is done. Fifty pages share an IP address, and each responds to pings after a round
+trip of 20 to 300 ms. These are the phases:
+
+1. **Arrival.** 1,000 pages connect each second, or more if all would need over a minute.
+2. **Votes.** The pages together cast 200 votes a second, for 10 s times ``--seconds``. Each vote
+   changes the top 20 of every page. Fifty pages measure the time from the planned moment of a vote
+   until they receive it.
+3. **Restart.** The node gets SIGTERM, and is started as soon as it has exited. The pages back off
+   as the JavaScript client does, which alone can take 15 s, and resume their watches.
+4. **A single change.** On a new node, one of 1,000 pages votes whenever nothing has happened for
+   0.3 s.
+5. **The cost of TLS.** On a new node, 1,000 pages together cast 100 votes a second. The baseline is
+   the same without TLS.
+
+During the arrival and the votes, one client repeats a ``get``, and another requests ``/healthz`` on
+new connections. Each phase has a time limit. If the node is overloaded, the results are those
+reached by then, and an unfinished wait counts with its duration so far.
+
+With ``--tls``, all pages connect with an ECDSA certificate and without resumption. A handshake
+costs the load generator about 4 ms, so it may be the bottleneck of the arrival. The progress lines
+show the node's process id, so that you can attach a profiler.
 """
 
 import contextlib

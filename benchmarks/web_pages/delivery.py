@@ -1,7 +1,15 @@
 """Measures how soon a change reaches the watchers of a pattern, and what that costs other clients.
 
-The same code reads the node's watchers and the subscribers of Redis. It times a sample of them and
-empties the sockets of the rest in rotation, so that the generator does not delay what it measures.
+The node's watchers are visitors who watch one pattern over WebSocket, and respond to pings at once.
+Those of Redis use ``PSUBSCRIBE``. A writer makes 100 writes a second, at random times. There are
+three phases:
+
+1. The time from a write to a watcher is measured. The same code reads the watchers of both servers.
+   It times twenty of them, and empties the sockets of the rest in rotation, so that the load
+   generator does not delay what it measures.
+2. A further client, the *bystander*, sends a single ``set`` every 10 ms.
+3. A *bulk writer* sends batches of 100 writes as fast as it can. The figure is its rate, as a share
+   of the rate that it reaches without deliveries.
 """
 
 import random

@@ -1,4 +1,8 @@
-"""Sends a large file through Caddy, across a crash of the node, and downloads it again."""
+"""Sends a large file through Caddy, across a crash of the node, and downloads it again.
+
+The node is killed with ``kill -9`` in the middle of the upload, and the time of its restart is left
+out of the throughput. The downloaded file must be identical. The group needs ``caddy``.
+"""
 
 import hashlib
 import json

@@ -158,6 +158,10 @@ def run(bench: Bench, group: str) -> Iterator[Row]:
 
 
 def _many_patterns(bench: Bench, node: Node) -> Iterator[Row]:
+    """Measure the time of a ``set`` at full load, while a client watches 10,000 patterns.
+
+    The prefixes of those patterns have 50 different lengths.
+    """
     patterns = [f"key:{'x' * (number % 50)}/{number}/*" for number in range(10_000)]
     batches = random_sets(node.dialect, 100, KEY_SPACE, KEY_SPACE, random.Random(1))
     with connect(node, *patterns):
@@ -174,7 +178,17 @@ def pattern_watchers(node: Node, count: int) -> tuple[list[socket.socket], Ring]
 
 
 def run_fan_out(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
-    """Measure the fan-out of a pattern beside Redis, or beside the revision in ``earlier``."""
+    """Measure the fan-out of a pattern to watchers of the JSON dialect, beside Redis.
+
+    The method is that of the group ``fanout``. For the last row, another process computes on the
+    servers' core.
+
+    A delivery costs about as much CPU time as a classic one, and the rate misses its target for the
+    reasons that the group ``fanout`` gives. All watchers share one encoded message, and about two
+    thirds of the time go to the system call that sends it.
+
+    :param earlier: the source tree of an earlier revision that takes the place of Redis, if any.
+    """
     bench.say("JSON dialect: fan-out")
     with bench.node() as node, bench.baseline(earlier) as baseline, ExitStack() as opened:
         loads = [
@@ -192,8 +206,10 @@ def run_fan_out(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
 
 
 def _stalled_reader(bench: Bench, node: Node) -> Iterator[Row]:
-    """Measure the delay for watchers in 100 rooms, with and without a client that watches all rooms
-    and never reads."""
+    """Measure the delay for 1,000 watchers in 100 rooms, at 1,000 writes a second.
+
+    A further client watches all rooms, and never reads. The baseline is the same without it.
+    """
     grown: list[float] = []
     filler = words(10_000, random.Random(1)).encode()
 
@@ -270,6 +286,7 @@ def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
     """Measure how clients resume their watches after the node was killed.
 
     Each client has missed up to 20 changes of its 1,000 keys, among 2,000 changes of other keys.
+    Another client writes meanwhile, and records its waits.
     """
     count = bench.settings.hostile
     positions = []
@@ -294,6 +311,10 @@ def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
 
 
 def _first_state(bench: Bench, node: Node) -> Iterator[Row]:
+    """Measure how long 10 clients need to load 100,000 keys, while another client writes.
+
+    The target for the longest wait is a time and not a ratio, so a slow core can miss it.
+    """
     throughput.fill(bench, node, KEY_SPACE)
     with closing_all([connect(node) for _ in range(10)]) as pages:
 
@@ -312,7 +333,11 @@ def _first_state(bench: Bench, node: Node) -> Iterator[Row]:
 
 
 def _reset_streams(bench: Bench, node: Node) -> Iterator[Row]:
-    """Measure the stall when all event streams are reset together, as at a restart of the proxy."""
+    """Measure the stall when all event streams are reset together, as at a restart of the proxy.
+
+    To get the worst case, the node is suspended during the resets, so that it finds all of them
+    together.
+    """
     count = bench.settings.streams
     with closing_all([open_stream(node, "room/*") for _ in range(count)]) as streams:
         (other,) = node.connect(1)
@@ -333,6 +358,7 @@ def _reset_streams(bench: Bench, node: Node) -> Iterator[Row]:
 
 
 def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
+    """Let 100,000 keys expire within one second, while another client writes."""
     with connect(node) as page:
         # Even a slow machine must have written all keys before the first one expires.
         begin = time.monotonic() + 15.0
@@ -347,7 +373,7 @@ def _expiry(bench: Bench, node: Node) -> Iterator[Row]:
     yield Row("expiry-wait", "  longest wait of another write", "ms", Side([max(waits)]))
 
 
-GROUPS = {
+GROUPS: dict[str, tuple[Callable[[Bench, Node], Iterator[Row]], ...]] = {
     "patterns": (_many_patterns, _stalled_reader),
     "resume": (_return_after_a_kill, _first_state),
     "resets": (_reset_streams,),

@@ -2,6 +2,8 @@
 
 The times are those at which the kernel has put the change into each watcher's socket. The generator
 sleeps meanwhile, so they include neither its reading nor the cost of waking it.
+
+The server is idle before each change, and the watchers are those of the group ``delivery``.
 """
 
 import socket

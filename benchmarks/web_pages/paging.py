@@ -1,4 +1,8 @@
-"""What a visitor costs who has paged through a long chat, on an in-memory node."""
+"""What a visitor costs who has paged through a long chat, on an in-memory node.
+
+The visitor scrolls through 5,000 messages. The figures are the CPU time that a new message then
+costs the node, and the memory of the visitor's watches.
+"""
 
 import statistics
 import time

@@ -1,4 +1,8 @@
-"""What query functions cost: a shared join, idle subscriptions, and many reruns at once."""
+"""What query functions cost: a shared join, idle subscriptions, and many reruns at once.
+
+The function joins 20 chat messages with their authors. Its subscribers either share one result, or
+each have their own, so that one write makes the function run again for each of them.
+"""
 
 import select
 import socket

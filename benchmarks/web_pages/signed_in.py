@@ -1,6 +1,18 @@
 """A signed-in crowd on two instances: it arrives, stays, and may lose PostgreSQL for a while.
 
-Each user watches a shared pattern and a room. A back end writes to the rooms over REST meanwhile.
+The instances run the application of ``nun-db init --accounts``. Each simulated user has an account,
+fetches a token, and logs in. It watches a pattern that all users share, and the keys of a room that
+20 share. Renewals, timeouts, health checks and back-off work as in the JavaScript client, and pings
+get a response after 20 to 300 ms. A back end writes to a room over REST, up to twice a second.
+
+The users load no HTML or scripts, and use no TLS. Each HTTP request has a new connection, which
+goes to a random instance, or through Caddy with ``--proxy``. **All processes share one core**, on
+which the instances have a lower priority. So the clients and Caddy take more time from the
+instances as the load grows.
+
+Every ten seconds, a progress line shows the users online, the CPU use, and why requests have failed
+or users were disconnected. With ``--outage``, PostgreSQL stops at the end, and a change must reach
+all users afterwards. The group needs PostgreSQL, and ``--help`` lists its options.
 """
 
 import asyncio

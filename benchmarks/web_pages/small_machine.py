@@ -1,7 +1,6 @@
 """The memory of ``nun-db serve`` with accounts and a job, and the outage of a deployment.
 
-Memory is the anonymous memory of all processes, because the kernel can reclaim mapped files. A peak
-also includes the buffers of the server's sockets, which a container counts.
+The docstring of :func:`run` says what counts as memory.
 """
 
 import contextlib
@@ -128,7 +127,29 @@ def _anonymous_memory(pid: int, command: str = "") -> int:
 
 
 def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
-    """Measure this tree, beside the tree of an ``earlier`` revision if there is one."""
+    """Measure the memory of ``nun-db serve`` with accounts and a job, and a deployment's outage.
+
+    Memory is the anonymous memory of all processes, because the kernel can reclaim mapped files. A
+    peak also includes the buffers of the server's sockets, which a container counts. For a peak,
+    the benchmark fills the database to its limit, builds three indexes, connects idle clients, and
+    sends floods from one IP address. It only tells the node the size of the machine, with
+    ``NUN_TOTAL_MEMORY``; the operating system does not enforce that size.
+
+    For the outage, thirty JavaScript clients write continuously during a restart. The figure is the
+    median of their longest gaps between two writes. The group needs Node.js and ``ss``.
+
+    The targets for the idle application and for 256 MiB are missed because they were set on Python
+    3.11. On Python 3.15, the three processes take about 18 MiB more, spread over hundreds of
+    modules. A single arena of ``malloc`` saves nothing. The application process would save 3 MiB
+    without asyncio, but the client must import it before it connects, to be safe in a fork.
+
+    The peak on 256 MiB occurs when data, indexes and all buffers are full, and the node also hashes
+    a wrong token, which takes 16 MiB. A lower limit for data would avoid it, but would make
+    existing databases refuse writes. The memory for input cannot shrink, because it must hold the
+    largest request.
+
+    :param earlier: the source tree of an earlier revision to compare with, without the peaks.
+    """
     trees = [bench.tree] if earlier is None else [bench.tree, earlier]
     results = [_measure(bench, tree) for tree in trees]
     for name, title, unit in ROWS:
@@ -140,7 +161,12 @@ def run(bench: Bench, earlier: Path | None = None) -> Iterator[Row]:
 
 
 def run_backup(bench: Bench) -> Iterator[Row]:
-    """Measure the peaks of a backup and a restore on the smallest machine, with full data."""
+    """Measure the peaks of ``nun-db backup-app`` and ``restore-app`` on the smallest machine.
+
+    The server has the data, indexes and idle clients of the group ``small``, but gets no floods.
+    The figure is the sum of the server's processes, its socket buffers, the command and the process
+    of a health check. The group needs ``ss``.
+    """
     machine = MACHINES[0]
     bench.say(f"a backup and a restore on {machine.mebibytes} MiB")
     with (
@@ -195,7 +221,7 @@ def _health_check_memory(environment: dict[str, str]) -> int:
 
 
 def run_larger(bench: Bench) -> Iterator[Row]:
-    """Measure the peak on a machine of 2 GiB, which takes several minutes."""
+    """Measure the peak of the group ``small`` on a machine of 2 GiB, which takes minutes."""
     yield _peak(bench, LARGER_MACHINE)
 
 

@@ -1,6 +1,10 @@
 """The CPU time of a signed-in visitor of ``nun-db init --accounts`` under ``nun-db serve``.
 
 All visitors take one step before any takes the next, so each step has its own figure.
+
+The accounts are in SQLite, and there is no TLS. There are 150 visitors, of which 30 arrive at a
+time. Each has its own IP address and an empty cache, and loads the files and the token over one
+connection. The node and the accounts server are not pinned to a core.
 """
 
 import contextlib

@@ -4,9 +4,11 @@ import itertools
 import json
 import math
 import random
+import re
 import socket
 import threading
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -18,7 +20,7 @@ from benchmarks import run_k6
 from benchmarks.cluster import failover, lag
 from benchmarks.cluster.replication import with_wait
 from benchmarks.cluster.sync import Probe
-from benchmarks.harness import sets
+from benchmarks.harness import report, sets
 from benchmarks.harness.bench import QUICK, Bench, Sample, Settings, alternate, side
 from benchmarks.harness.figures import (
     TARGETS,
@@ -53,7 +55,7 @@ from benchmarks.harness.wire import (
     value_of,
     words,
 )
-from benchmarks.web_pages import json_dialect
+from benchmarks.web_pages import json_dialect, last_watcher
 from nuntwist.core.protocol.compression import deflated_frame
 
 KEY, VALUE = key_of(12345), value_of(7)
@@ -339,6 +341,52 @@ class TestReport:
         assert data[0]["reached"] == "yes"
         assert data[0]["ours"]["rounds"] == [90e3] * 5
         assert data[1]["baseline"] is None
+
+
+class TestMethods:
+    def test_the_method_is_the_docstring_of_the_module(self) -> None:
+        section = Section("", set(), partial(last_watcher.run, earlier=None))
+        assert section.method.startswith("Measures when the first and the last watcher")
+
+    def test_functions_describe_a_section_in_markdown_and_without_their_fields(self) -> None:
+        def first() -> None:
+            """Measure ``get``.
+
+            It is slow.
+
+            :param earlier: a revision.
+            """
+
+        def second() -> None:
+            """Measure more."""
+
+        section = Section("", set(), last_watcher.run, described_by=[first, second])
+        assert section.method == "Measure `get`.\n\nIt is slow.\n\nMeasure more."
+
+    def test_each_section_has_its_own_method_without_markup_of_sphinx(self) -> None:
+        methods = [section.method for section in command_line.sections(set())]
+        assert all(methods)
+        assert len(set(methods)) == len(methods)
+        assert [text for text in methods if re.search(r"::$|:\w+:`", text, re.MULTILINE)] == []
+
+
+class TestMissedTargets:
+    def test_only_the_rows_that_miss_their_target_are_listed(self) -> None:
+        rows = [
+            Row("set-1", "Reached", "/s", Side([50.0] * 5), Side([100.0] * 5)),
+            Row("set-16", "Slow", "/s", Side([50.0] * 5), Side([100.0] * 5)),
+            Row("pause-load", "Unclear", "ms", Side([11.0])),
+            Row("resume-first", "First state", "s", Side([1.0])),
+            Row("resume-first-wait", "  longest wait", "ms", Side([23.0] * 5)),
+        ]
+        text = report.missed_targets({"One": rows[:3], "Two": rows[3:]})
+        assert text.partition("\n|")[2].splitlines()[2:] == [
+            "| One   |                      Slow |   0.50 |  >= 0.55 |",
+            "| Two   | First state: longest wait |  23 ms | <= 20 ms |",
+        ]
+
+    def test_the_section_remains_when_no_target_is_missed(self) -> None:
+        assert report.missed_targets({}) == "\n## Missed targets\n\nNo target is missed.\n"
 
 
 class TestK6:
