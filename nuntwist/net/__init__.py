@@ -35,4 +35,20 @@ origins            which web pages may connect
 clock              the timers of a node, which follow the monotonic clock
 fast_reactor       a faster TCP transport, and a faster loop for Twisted's epoll reactor
 ================== ===============================================================================
+
+These *shortcuts* bypass Twisted or Autobahn for speed. Each names the workload that shows whether
+it still pays:
+
+- ``fast_reactor`` sends output at once (classic ``get``, and deliveries to classic watchers), and
+  lets sessions call the socket's ``send`` themselves (deliveries in both dialects). It reads
+  sockets without the reactor's dispatch (classic ``set``), commits a batch without a timer (the
+  same, of a single client), and keeps a paused socket in the reactor (the same, pipelined).
+- ``websocket_frames`` parses small frames (``set`` in both dialects, also compressed).
+- ``websocket`` frames messages (deliveries to JSON watchers), does not parse the expected pong
+  (pongs), and formats no debug message in ``sendData`` (opening and closing a session).
+- ``http.server`` sends the head and the body of a response together (health checks), and passes a
+  body of known length on whole (a large REST ``PUT``).
+
+The other replacements exist for fairness, for memory or for correct timers, so a benchmark of speed
+cannot show that they are unnecessary.
 """

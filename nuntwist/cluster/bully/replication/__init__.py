@@ -16,4 +16,8 @@ so it can truncate uncommitted ones if the next primary lacks them.
 
 Reading order: ``messages``, ``sender`` and ``receiver`` (one stream), then ``primary`` and
 ``secondary`` (the two roles). ``state_check`` compares the states of the nodes while they run.
+
+An acknowledgement leads to a client's response in this way: ``Primary.advance_commit_index`` passes
+the highest log index that a majority has to ``Replica.commit``, and ``Batches.progress`` sends the
+output that was held for that index.
 """

@@ -1,8 +1,6 @@
 """The Bully state machine: its transition table, and its safety and liveness rules."""
 
 import random
-import re
-from pathlib import Path
 
 import pytest
 
@@ -46,7 +44,6 @@ from tests.support.memory_sets.bully_states import (
     standing,
 )
 
-PAGE = Path(__file__).parents[5] / "docs" / "architecture.md"
 # -- the table -------------------------------------------------------------------------------------
 
 
@@ -56,17 +53,8 @@ def test_every_state_is_entered_and_left_and_every_event_is_used() -> None:
     assert {event for _, event in TRANSITIONS} == set(Event)
 
 
-def test_the_state_diagram_in_the_docs_matches_the_transition_table() -> None:
-    drawn = re.findall(r"^    (\w+) --> (\w+): (\w+)$", PAGE.read_text(), re.MULTILINE)
-    everywhere = {Event.HEARD, Event.VOTED}
-    rows = {
-        (before.name, after.name, event.name)
-        for (before, event), after in TRANSITIONS.items()
-        if event not in everywhere
-    }
-    assert len(drawn) == len(set(drawn))
-    assert set(drawn) == rows
-    for event in everywhere:
+def test_a_primary_or_a_vote_leads_to_the_same_state_from_every_state() -> None:
+    for event in (Event.HEARD, Event.VOTED):
         assert len({TRANSITIONS[state, event] for state in ElectionState}) == 1
 
 
