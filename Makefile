@@ -53,7 +53,8 @@ PYTEST := $(BIN)/python -m pytest
 ALL_CORES := -n auto --dist worksteal
 IN_MEMORY := $(ALL_CORES) tests/unit tests/fuzz tests/simulation
 # The files run in alphabetical order. Otherwise those with few tests, which are slow, come last.
-INTEGRATION := -n 3 --dist loadfile --no-loadscope-reorder tests/integration
+# A new worker would begin with the test that has hung.
+INTEGRATION := -n 3 --dist loadfile --no-loadscope-reorder --max-worker-restart=0 tests/integration
 # Naming the files saves importing all other integration tests.
 SMOKE = $(sort $(shell grep -rlF --include='test_*.py' mark.smoke tests/integration))
 # Only these unit tests can depend on the user, the path of the checkout or the installed programs.
@@ -138,7 +139,7 @@ test-many-cases: $(VENV)/.test-installed
 	$(PYTEST) --quiet $(IN_MEMORY) -m many_cases $(ARGS)
 
 campaign: $(VENV)/.test-installed
-	NUNTWIST_CAMPAIGN=1 $(PYTEST) -n auto --dist loadfile $(TESTS) $(ARGS)
+	NUNTWIST_CAMPAIGN=1 $(PYTEST) -n auto --dist loadfile -o faulthandler_timeout=0 $(TESTS) $(ARGS)
 
 simulate: $(VENV)/.run-installed
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS) $(ARGS)

@@ -61,7 +61,7 @@ def caddy(
     trust = ssl.create_default_context()
 
     def has_certificate() -> bool:
-        with suppress(OSError), socket.create_connection(("127.0.0.1", port)) as plain:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port), 5) as plain:
             trust.load_verify_locations(directory / "caddy/pki/authorities/local/root.crt")
             trust.wrap_socket(plain, server_hostname="localhost").close()
             return True
