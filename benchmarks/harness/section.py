@@ -34,7 +34,7 @@ class Section:
     def method(self) -> str:
         """How the rows are measured, as Markdown."""
         function = self.measure.func if isinstance(self.measure, partial) else self.measure
-        sources: Sequence[object] = self.described_by or [inspect.getmodule(function)]
+        sources = list[object](self.described_by) or [inspect.getmodule(function)]
         return "\n\n".join(_as_markdown(inspect.getdoc(source) or "") for source in sources)
 
     def rows(self, bench: Bench, earlier: Path | None) -> Iterator[Row]:

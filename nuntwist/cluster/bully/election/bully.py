@@ -85,7 +85,7 @@ class Bully:
     :param promised: the highest epoch in which this node has voted, as stored on disk.
     :param promised_to: the node that got that vote.
     :param survives: whether a node that reaches no other becomes primary, without a majority
-        (quorum ``none``, see docs/architecture.md).
+        (quorum ``none``).
     :param at_once: whether to start an election at once, without listening for a primary first.
     :param may_be_primary: tells whether a node, given by its id, may be primary.
     :ivar state: see the diagram in the module docstring.
