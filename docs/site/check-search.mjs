@@ -11,7 +11,7 @@ const FIRST_RESULTS = {
   "feature flags": "docs/guide/feature-flags",
   cron: "docs/guide/jobs",
   webhook: "docs/guide/webhooks",
-  "environment variables": "docs/guide/applications",
+  "environment variables": "docs/reference/settings",
   migration: "docs/guide/migrations",
   authentication: "docs/guide/accounts",
   troubleshooting: "docs/troubleshooting",
