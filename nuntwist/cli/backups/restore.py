@@ -116,10 +116,12 @@ def restore(
     first copied into a folder replaced-TIME. --check does not contact a node. --offline needs no
     memory for the old data beside the new.
 
-    A copy that --as makes has no token, users, signing keys, rules or links. --missing skips
-    ephemeral and expired keys, and those that begin with $$; use it with --pattern, or keys that
-    were removed on purpose return too. A merge with either option needs an existing database
-    without links. These three options need room for the selected keys in TMPDIR.
+    A copy that --as makes has no token, users, signing keys, rules or links. With --force, it
+    replaces a database of that name, including its credentials and rules.
+
+    --missing skips ephemeral and expired keys, and those that begin with $$; use it with --pattern,
+    or keys that were removed on purpose return too. A merge with either option needs an existing
+    database without links. These two options and --as need room for the selected keys in TMPDIR.
     """
     mode = chosen_mode(force, merge)
     if not force:
