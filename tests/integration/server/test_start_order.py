@@ -87,7 +87,7 @@ SETTINGS = {
 
 def documented_parts(kind: str) -> list[str]:
     table = (ROOT / "docs/architecture.md").read_text().partition("| kind | list | parts |")[2]
-    rows = (line.split(" | ") for line in table.splitlines())
+    rows = (line.split(" | ") for line in re.sub(r"\]\(.*?\)", "", table).splitlines())
     return next(re.findall(r"`(\w+)`", row[2]) for row in rows if kind in row[0])
 
 
