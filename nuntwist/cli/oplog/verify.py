@@ -31,7 +31,8 @@ from nuntwist.storage.snapshots.stores.inspect import SnapshotReport, snapshot_r
 def stat(as_json: bool) -> int:
     """Verify the whole log and the snapshots, and list the segments of the log.
 
-    The exit status is 1 if the log or a snapshot is damaged. A copy in S3 is not read.
+    The exit status is 1 if the log or a snapshot is damaged. A copy in S3 is not read, and neither
+    are the snapshots that a plugin stores elsewhere.
     """
     reports: list[SegmentReport] = []
     with open_directory() as files:
