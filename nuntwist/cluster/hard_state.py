@@ -30,7 +30,8 @@ COPY = "copy"
 UNSETTLED = (
     "the data directory was copied or moved, so this node writes no snapshots to S3 or to a plugin,"
     " uses no links, and at a new address contacts no member. If the original is gone for good, run"
-    f" nun-db declare moved; otherwise run nun-db declare copy ({manual('operations/staging.md')})"
+    " nun-db declare moved; otherwise run nun-db declare copy. See "
+    + manual("operations/staging.md", "If a node reports that it was copied or moved")
 )
 
 

@@ -22,7 +22,8 @@ def test_the_messages_on_the_troubleshooting_page_are_in_the_source() -> None:
     # Join the string literals that continue on the next line.
     source = re.sub(r"""["']\n +[bf]?["']""", "", source)
     page = (ROOT / "docs/troubleshooting.md").read_text()
-    messages = re.findall(r"^\| `(.+?)` \|", page, re.MULTILINE)
+    cells = re.findall(r"^\| (`.+?`) \|", page, re.MULTILINE)
+    messages = [text for cell in cells for text in re.findall(r"`(.+?)`", cell)]
     assert len(messages) > 30
     missing = [
         text for text in messages if not re.search(re.escape(text).replace("…", ".+"), source)

@@ -32,8 +32,8 @@ def find_plugins(names: Sequence[str]) -> list[Any]:
                 f"There is no plugin {name!r} with commands, a validator or a listener, which"
                 f" NUN_PLUGINS asks for; there are: {', '.join(sorted(installed)) or 'none'}."
                 " A plugin is an instance in a module of twisted/plugins, of a class with"
-                " @implementer(IPlugin, ...). A storage, a log or an election has its own setting"
-                f" ({manual('reference/plugins.md')})."
+                " @implementer(IPlugin, ...). A storage, a log or an election has its own setting."
+                f" See {manual('reference/plugins.md', 'Loading')}."
             )
     return [installed[name] for name in names]
 

@@ -1,5 +1,7 @@
 """A proxy that is not configured for WebSocket is reported in the server log."""
 
+from pathlib import Path
+
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
@@ -35,6 +37,12 @@ def test_a_lost_upgrade_is_counted_and_logged_once(sent: bytes, received: bytes)
     (line,), count = warnings_for(HANDSHAKE.replace(sent, received))
     assert "pass the headers Upgrade and Connection" in line
     assert count == 3
+
+
+def test_the_path_of_the_manual_is_not_taken_for_a_format(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nuntwist.base.manual.MANUAL", Path("/my {projects}/docs"))
+    (line,), _ = warnings_for(HANDSHAKE.replace(b"HTTP/1.1", b"HTTP/1.0"))
+    assert "see /my {projects}/docs/operations/network.md" in line
 
 
 @pytest.mark.parametrize("head", [HANDSHAKE, b"GET /v1/ws HTTP/1.1\r\nHost: localhost\r\n\r\n"])

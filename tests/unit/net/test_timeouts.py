@@ -72,7 +72,7 @@ def dribble(connection: Connection, data: bytes, seconds: float, every: float = 
 def test_a_slow_websocket_handshake_times_out(node: MemoryNode, logged: list[LogEvent]) -> None:
     assert HANDSHAKE <= dribble(Connection(node, node.frames), UPGRADE, 100.0) <= HANDSHAKE + 2
     assert node.core.counters.late_handshakes == 1
-    (line,) = [event for event in logged if "as their handshake" in event["log_format"]]
+    (line,) = [event for event in logged if "as their handshake" in event.get("what", "")]
     assert line["count"] == 1
 
 
@@ -121,7 +121,7 @@ def test_an_incomplete_line_times_out(node: MemoryNode, logged: list[LogEvent]) 
     assert COMMAND <= dribble(client, b"set k " + b"x" * 500, 300.0) <= COMMAND + 5
     assert client.received() == "ok \nerror a command that has begun must end within 60 s \n"
     assert node.core.counters.late_commands == 1
-    assert any("a command was incomplete" in event["log_format"] for event in logged)
+    assert any("a command was incomplete" in event.get("what", "") for event in logged)
 
 
 def test_an_oversized_incomplete_line_also_times_out(node: MemoryNode) -> None:

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from nuntwist.cluster.peers.handshake import Peer
-from nuntwist.cluster.peers.table import COPY_SECONDS, ConnectionTable
+from nuntwist.cluster.peers.table import COPY_SECONDS, ONE_IS_A_COPY, ConnectionTable
 from nuntwist.testing import HeapClock
 
 
@@ -65,7 +65,7 @@ def test_of_two_live_processes_with_one_node_id_the_older_keeps_its_connection()
     connections[2].heard = clock.seconds()
     for _ in range(2):
         assert connections.stays(2, OneLink(True, run=6, address="c:1"))
-    assert notifications == [{"node": 2, "first": "b:1", "second": "c:1"}]
+    assert notifications == [{"node": 2, "first": "b:1", "second": "c:1", "advice": ONE_IS_A_COPY}]
 
 
 def test_a_node_is_found_by_its_connection_and_by_its_address() -> None:
