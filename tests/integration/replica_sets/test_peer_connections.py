@@ -550,7 +550,7 @@ def authorities(tmp_path: Path) -> Authorities:
 
 def refusals(events: list[LogEvent]) -> list[str]:
     """Return the reasons that the accepting side has logged for refusing certificates."""
-    return [event["reason"] for event in events if "NUN_PEER_CA" in event.get("log_format", "")]
+    return [event["reason"] for event in events if "NUN_PEER_CA" in event.get("what", "")]
 
 
 @pytest_twisted.inlineCallbacks
