@@ -108,6 +108,10 @@ export class NuntwistProvider {
   /** The maximum number of operations in a transaction that merges stored updates (a fold). It is
    * halved when the node refuses a fold as too large; 0 disables folding. */
   #foldOperations;
+  /** After a reported loss, new edits wait only in memory. @param {Event} event */
+  #askBeforeLeaving = (event) => {
+    if (this.#batch.length) event.preventDefault();
+  };
 
   /** @param {Database} db @param {string} prefix @param {Y.Doc} doc
    * @param {ProviderOptions} [options] */
@@ -139,6 +143,7 @@ export class NuntwistProvider {
       () => doc.off("update", onUpdate),
       () => doc.off("destroy", destroy),
       () => LIFECYCLE.forEach((type) => globalThis.removeEventListener?.(type, flush, true)),
+      () => globalThis.removeEventListener?.("beforeunload", this.#askBeforeLeaving),
       addListener(db, "status", () => this.#refresh()),
       addListener(db, "user", () => this.#checkUser()),
       addListener(db, "pending", () => {
@@ -301,6 +306,7 @@ export class NuntwistProvider {
   #reportLoss() {
     if (this.#isLossReported) return;
     this.#isLossReported = true;
+    globalThis.addEventListener?.("beforeunload", this.#askBeforeLeaving);
     const message =
       "the node has lost confirmed updates, so edits are not saved: " +
       "call resend(), or load the node's version into a new Y.Doc";
@@ -311,6 +317,7 @@ export class NuntwistProvider {
     if (!this.#lost.length) return;
     this.#lost = [];
     this.#isLossReported = false;
+    globalThis.removeEventListener?.("beforeunload", this.#askBeforeLeaving);
     this.#stopLossTimer();
     this.#flushLater();
   }

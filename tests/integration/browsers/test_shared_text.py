@@ -62,6 +62,10 @@ def expect_loss(tab: Tab) -> None:
     assert not tab.evaluate("provider.synced")
 
 
+def asks_before_leaving(tab: Tab) -> bool:
+    return tab.evaluate("!dispatchEvent(new Event('beforeunload', { cancelable: true }))")
+
+
 @in_one_browser
 def test_updates_lost_in_a_restore_are_reported_and_resent_only_on_request(
     any_browser: Browser, files: dict[str, str], tmp_path: Path
@@ -87,6 +91,8 @@ def test_updates_lost_in_a_restore_are_reported_and_resent_only_on_request(
         administer(node, "restore", "--force", archive)
         append(ann, " three")
         expect_loss(ann)
+        append(ann, " four")
+        assert asks_before_leaving(ann)
 
         # Ben was offline during the restore. The text that the restore discarded is still in his
         # cache, so he must detect the loss when he reconnects.
@@ -96,12 +102,18 @@ def test_updates_lost_in_a_restore_are_reported_and_resent_only_on_request(
         ben.run("dispatchEvent(new Event('online'))")
         expect_loss(ben)
         assert ben.evaluate("syncs") == []
+        assert not asks_before_leaving(ben)
+        append(ben, " discarded")
+        assert asks_before_leaving(ben)
+        ben.run("provider.destroy()")
+        assert not asks_before_leaving(ben)
         ben.reload()
         expect_synced(ben, "one")
 
         ann.run("provider.resend()")
+        assert not asks_before_leaving(ann)
         for tab in (ann, ben):
-            expect_synced(tab, "one two three")
+            expect_synced(tab, "one two three four")
 
 
 @in_one_browser
