@@ -139,7 +139,7 @@ def read(environ: Mapping[str, str]) -> Config:
             raise AccountsStartError(
                 f"{name} is not a setting; the settings are {', '.join(VARIABLES)}."
             )
-        if name in VARIABLES and is_only_quotes(value):
+        if name in VARIABLES and name != "ACCOUNTS_DATA" and is_only_quotes(value):
             raise AccountsStartError(f"{name} is {value}: {ONLY_QUOTES}.")
     given = {name: value for name, value in environ.items() if value}
     origin, host = _origin(given)

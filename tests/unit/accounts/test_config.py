@@ -47,6 +47,11 @@ def test_a_bad_variable_is_named(name: str, value: str) -> None:
     assert "hidden" not in str(caught.value)
 
 
+def test_a_directory_of_two_quotes_may_hold_accounts() -> None:
+    with pytest.raises(config.AccountsStartError, match=r"put \./ before the value"):
+        config.read(VALID | {"ACCOUNTS_DATA": '""'})
+
+
 @pytest.mark.parametrize(
     ("given", "sender"),
     [
