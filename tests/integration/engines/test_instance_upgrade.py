@@ -104,10 +104,10 @@ def test_a_change_of_the_release_of_busy_instances_loses_nothing_and_signs_nobod
     # In the checkout, "python -m" would prefer its package to that of PYTHONPATH.
     monkeypatch.chdir(tmp_path)
     with ExitStack() as stack:
-        settings = start_services(stack, tmp_path) | {
-            "ACCOUNTS_ORIGIN": origin,
-            "ACCOUNTS_SIGN_UP": "open",
-        }
+        settings = start_services(stack, tmp_path) | {"ACCOUNTS_ORIGIN": origin}
+        # Only new accounts need this setting, so an installation of the previous release lacks it.
+        if is_downgrade:
+            settings["ACCOUNTS_SIGN_UP"] = "open"
 
         def start(host: str, release: Path) -> Served:
             variables = settings | {"PYTHONPATH": str(release)}
