@@ -1,3 +1,3 @@
 """The number of this release."""
 
-__version__ = "3.0.0"
+__version__ = "3.1.0"
