@@ -119,7 +119,7 @@ def _definitions(text: str) -> Iterator[tuple[int, _Path, dict[str, Any] | None]
     array_lengths = Counter[_Path]()
     for line, statement in _statements(text):
         # The node may have refused the rules before it has parsed them.
-        with suppress(tomllib.TOMLDecodeError, RecursionError):
+        with suppress(ValueError, RecursionError):
             value = tomllib.loads(statement)
             if statement.lstrip().startswith("["):
                 table = _table_path(value, array_lengths)

@@ -130,7 +130,8 @@ def lines(data: bytes) -> None:
         found = list(read_lines(data.split(b"\n")))
     except WrongLine as error:
         assert "\n" not in str(error)
-        assert len(str(error)) <= MAX_REASON
+        _place, _, reason = str(error).partition(": ")
+        assert len(reason) <= MAX_REASON + len("...")
         str(error).encode()
         return
     for op in found:

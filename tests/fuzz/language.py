@@ -86,7 +86,7 @@ def command(data: bytes) -> None:
         elif argument.kind in _LIMITS and place == len(words) - 1:
             text = b"".join(given[place:])
         if not text:
-            assert value == argument.default
+            assert value == (b"" if argument.default is None else argument.default)
         else:
             assert value == (int(text) if argument.kind in _LIMITS else text)
     assert found.word == "rp" or (call.name, call.words) == (found.word, words)

@@ -151,7 +151,7 @@ def parse(text: str, is_stored: bool = False, *, allow_loopholes: bool = False) 
         raise CommandError(b"the rules may have at most %d bytes" % MAX_FILE)
     try:
         top = _Table("", tomllib.loads(text))
-    except (tomllib.TOMLDecodeError, RecursionError) as error:
+    except (ValueError, RecursionError) as error:
         raise CommandError(f"the rules are not TOML: {error}".encode()) from None
     auth = top.table("auth")
     keys = top.table("keys").tables(MAX_TEMPLATES)

@@ -15,6 +15,7 @@ P = '[auth.providers.p]\nissuer = "https://p/"\n'
     ("text", "said"),
     [
         ("[keys", "the rules are not TOML: "),
+        pytest.param("a = " + "1" * 5000, "the rules are not TOML: ", id="a huge number"),
         ("#" * 70_000, "the rules may have at most 65536 bytes"),
         ("[key]", "key: there is no such setting; did you mean keys?"),
         ("keys = 1", "keys: this must be a table"),
