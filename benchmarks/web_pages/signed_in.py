@@ -116,7 +116,9 @@ class _CrowdRun:
         await _wait(duration, lambda: len(crowd.online) == size)
         if len(crowd.online) == size:
             yield _row("arrival", "Until all are online", "s", monotonic() - self._began)
-        await asyncio.sleep(self._began + duration - monotonic())
+            share = await self._share_of_instances(until=self._began + duration)
+            title = "From then on, the instances' CPU time a second, for each user"
+            yield _row("page", title, "ms", 1000 * share / size)
         yield _row("online", f"Online after {duration} s, of {size:,}", "users", len(crowd.online))
         yield _row("drops", "Dropped while online", "times", crowd.drops.total())
         yield _row("renewals", "Renewed", "tokens", crowd.renewals)
@@ -125,6 +127,15 @@ class _CrowdRun:
         yield _row("gap", "The back end's longest time without a write", "s", self._gap())
         for kind, seconds in self._group.cpu_seconds().items():
             yield _row(f"cpu-{kind}", f"CPU time: {kind}", "s", seconds - before[kind])
+
+    async def _share_of_instances(self, until: float) -> float:
+        """Wait until a time, and return the share of a core that the instances have used."""
+        began = monotonic()
+        before = self._group.cpu_seconds()
+        await asyncio.sleep(until - began)
+        after = self._group.cpu_seconds()
+        used = sum(after[kind] - before[kind] for kind in ("nodes", "accounts"))
+        return used / (monotonic() - began)
 
     async def _outage(self) -> AsyncIterator[Row]:
         primary = await asyncio.to_thread(self._group.primary_id)
