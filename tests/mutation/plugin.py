@@ -179,10 +179,10 @@ def _evaluate(
     def passes(test: pytest.Item) -> bool:
         return _passes(test, 2 + 5 * baseline[test.nodeid]["seconds"])
 
-    def run() -> Iterator[int | None]:
+    def run(chosen: list[pytest.Item]) -> Iterator[int | None]:
         """Yield the index of each test before it runs, and None at the end if none has failed."""
         mutant.apply()
-        for index, test in enumerate(tests):
+        for index, test in enumerate(chosen):
             if time.process_time() > budget:
                 break
             yield index
@@ -190,11 +190,13 @@ def _evaluate(
                 return
         yield None
 
-    *passed, failed_index = _in_child(run)
+    *passed, failed_index = _in_child(partial(run, tests))
     if failed_index is None:
         outcome = "survived" if len(passed) == len(tests) else "undecided"
         return outcome, f"{len(passed)} of {len(tests)} tests"
     failed = tests[failed_index]
-    # A test that also fails without the mutant proves nothing.
-    is_confirmed = _in_child(lambda: map(passes, [failed])) == [True]
+    # A test proves nothing if it also fails without the mutant, or only after other tests, whose
+    # garbage can use up its time.
+    fails_alone = not passed or _in_child(partial(run, [failed])) == [0]
+    is_confirmed = fails_alone and _in_child(lambda: map(passes, [failed])) == [True]
     return "killed" if is_confirmed else "undecided", failed.nodeid
