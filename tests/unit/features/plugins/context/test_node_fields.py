@@ -99,6 +99,15 @@ def test_only_the_option_changes_an_owner(caller: str | None) -> None:
     assert [post["value"]["by"] for post in posts] == ["signed:cy"] * 3
 
 
+@pytest.mark.parametrize("value", [7, "text", [1]])
+def test_a_call_is_refused_if_it_reads_back_a_value_that_is_no_object(value: object) -> None:
+    site = site_with_a_post()
+    write = ("set", ["posts/2", value], {})
+    refusal = run(site, "bob", write, ("get", ["posts/2"], {}))
+    assert refusal["data"]["kind"] == "invalid"
+    assert refusal["message"] == run(site, "bob", write)["message"]
+
+
 @given(st.sampled_from(["bob", None]), st.lists(steps, max_size=8))
 @example("bob", [("set", ["posts/2", {"created": 5}], {})])
 @example("bob", [("set", ["posts/2", {}], {}), ("set", ["likes/1/a", {}], {})])
