@@ -702,6 +702,7 @@ CASES: Final[list[tuple[Callable[[Patch], None], str, Plan]]] = [
 without_the_fault = cache(simulate)
 
 
+@pytest.mark.sample(8)
 @pytest.mark.parametrize(
     ("fault", "failure", "made"), CASES, ids=[one[0].__name__ for one in CASES]
 )

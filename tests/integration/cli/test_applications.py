@@ -250,6 +250,7 @@ def test_dev_survives_a_node_that_exits_as_soon_as_its_page_is_announced(
     assert "The node has exited" in capsys.readouterr().err
 
 
+@pytest.mark.campaign
 def test_dev_runs_the_accounts_server_only_while_the_rules_use_it(folder: Path) -> None:
     with Dev(folder) as dev, httpx.Client(base_url=dev.url, trust_env=False) as browser:
         browser.headers["Origin"] = dev.url

@@ -105,6 +105,7 @@ def vite_url(dev: Dev) -> str:
     return str(re.findall(r"Local: +(\S+)", uncolored)[0])
 
 
+@pytest.mark.campaign
 def test_the_template_with_accounts_runs_on_vite(browser: Any, tmp_path: Path) -> None:
     project = tmp_path / "project"
     build_react_template(project, "--accounts")

@@ -523,6 +523,7 @@ def bytes_to_open(console: Console, view: str, shown: str) -> int:
     return int(files) + sum(len(frame.encode()) for frame in frames)
 
 
+@pytest.mark.campaign
 def test_opening_a_view_of_a_large_database_transfers_less_than_200_kb(
     console: Console, start: Start
 ) -> None:

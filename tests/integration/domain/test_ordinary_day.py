@@ -182,6 +182,7 @@ def live_through(day: Awaitable[None], site: DaySite) -> None:
     assert [line for line in site.warnings() if CAMPAIGN or not BUSY_MACHINE.search(line)] == []
 
 
+@pytest.mark.campaign
 @pytest.mark.parametrize("front", ["bare", "caddy"] if CAMPAIGN else ["caddy"])
 def test_a_class_and_an_office_meet_no_limit_on_512_mib(tmp_path: Path, front: str) -> None:
     need_files(4000)

@@ -335,6 +335,7 @@ def test_a_frozen_primary_is_left_for_a_promoted_standby() -> None:
         assert site.browser().sign_in("member@a.test")["user"] == user
 
 
+@pytest.mark.campaign
 def test_the_commands_work_on_postgres_and_a_backup_moves_in_both_directions(
     on_postgres: Site, tmp_path: Path
 ) -> None:

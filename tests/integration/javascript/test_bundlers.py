@@ -73,6 +73,7 @@ def origin(project: Path) -> Iterator[str]:
         yield "http://{}:{}".format(*node.address("HTTP"))
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("name", BUILDS)
 def test_a_bundle_connects_and_loads_the_cache(
     browser: Any, project: Path, origin: str, name: str

@@ -111,6 +111,7 @@ def test_the_worker_of_vite_plugin_pwa(browser: Any, tmp_path: Path) -> None:
     expect_only_the_page_to_be_cached(browser, project)
 
 
+@pytest.mark.campaign
 def test_the_worker_of_the_guide(browser: Any, tmp_path: Path) -> None:
     project = tmp_path / "project"
     assert nun_db("init", "--accounts", str(project)).returncode == 0

@@ -71,6 +71,7 @@ def test_each_javascript_test_script_passes_against_a_real_node(
         assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.campaign
 def test_two_hundred_clients_survive_a_killed_primary_and_a_rolling_restart(tmp_path: Path) -> None:
     """No write fails, is lost or runs twice, and each client ends with the final state."""
     with Nodes(tmp_path, NUN_WRITE_CONCERN="majority") as nodes:

@@ -123,6 +123,7 @@ def test_development(browser: Any, project: Path) -> None:
             keep_a_note(browser, f"http://localhost:{port}", printed_codes(dev))
 
 
+@pytest.mark.campaign
 def test_production(browser: Any, project: Path) -> None:
     node_port, port = free_ports(2)
     # Chromium resolves this name and treats it as secure, but to the servers it is any domain.

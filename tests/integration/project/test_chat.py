@@ -644,6 +644,7 @@ def test_with_accounts_an_interrupted_deletion_can_be_finished(
         expect_no_trace(page, "Half a thought")
 
 
+@pytest.mark.campaign
 def test_with_accounts_the_next_user_of_a_tab_gets_no_text_of_the_previous_one(
     with_accounts: Path, browser: Any
 ) -> None:

@@ -192,6 +192,7 @@ def test_every_file_of_the_package_is_installed(programs: Path) -> None:
     assert not (site / "benchmarks").exists()
 
 
+@pytest.mark.campaign
 @pytest.mark.browser
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium is installed")
 def test_two_open_pages_follow_the_development_of_a_new_application(

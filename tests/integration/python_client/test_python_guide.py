@@ -107,6 +107,7 @@ def test_the_guides_to_testing_and_web_frameworks_work(tmp_path: Path) -> None:
     assert "3 passed" in python(tmp_path, *PYTEST)
 
 
+@pytest.mark.campaign
 def test_the_code_of_a_user_passes_mypy_strict(tmp_path: Path) -> None:
     for name, text in programs().items():
         (tmp_path / name).write_text(text)

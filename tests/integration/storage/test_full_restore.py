@@ -140,6 +140,7 @@ def test_the_deployed_rules_outlast_a_lost_volume_and_a_drop(server: FullServer)
         assert server.admin.get_rules("app") == DEPLOYED
 
 
+@pytest.mark.campaign
 def test_a_failed_offline_restore_leaves_the_old_data(server: FullServer) -> None:
     restore = "restore --force --offline backup/data.nun"
     assert "does not fit" in server.run(restore, status=1, NUN_MAX_MEMORY=str(2 << 20))

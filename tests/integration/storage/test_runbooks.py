@@ -255,6 +255,7 @@ def test_erase_a_value(shop: Shop) -> None:
     shop.check_books()
 
 
+@pytest.mark.campaign
 def test_erase_removed_values_each_month(shop: Shop) -> None:
     script = RUNBOOKS["Erase removed values each month"].replace("/root/", "")
     script = script.replace("/var/lib/nuntwist", str(shop.node.data))

@@ -79,6 +79,7 @@ def share_one_horizon(patch: Patch) -> None:
     patch.setattr(ExpiredResponses, "chunk_with", for_all)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("fault", "name", "failure"),
     [

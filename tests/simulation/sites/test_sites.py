@@ -59,6 +59,7 @@ CASES: Final[dict[Callable[[Patch], None], tuple[SitesPlan, str]]] = {
 without_a_fault = cache(sites_in_campaign)
 
 
+@pytest.mark.sample(4)
 @pytest.mark.parametrize("fault", CASES, ids=lambda fault: fault.__name__)
 def test_a_planted_fault_is_found(fault: Callable[[Patch], None]) -> None:
     plan, pattern = CASES[fault]
