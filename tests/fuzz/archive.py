@@ -130,8 +130,7 @@ def lines(data: bytes) -> None:
         found = list(read_lines(data.split(b"\n")))
     except WrongLine as error:
         assert "\n" not in str(error)
-        _place, _, reason = str(error).partition(": ")
-        assert len(reason) <= MAX_REASON + len("...")
+        assert len(str(error)) <= MAX_REASON
         str(error).encode()
         return
     for op in found:

@@ -85,7 +85,7 @@ def with_token(name: bytes, entries: Iterable[LogEntry]) -> Iterator[LogEntry]:
 
 LONGEST: Final = 6 * LARGEST + 1_000
 """The maximum size of a line in bytes. JSON escaping can turn one byte into six."""
-_MAX_REASON: Final = 300
+_MAX_REASON: Final = 250
 _quoted = json.JSONEncoder(ensure_ascii=False).encode
 
 
