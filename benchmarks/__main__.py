@@ -163,7 +163,7 @@ COMPARED = {
 """The groups that ``compare`` runs by default."""
 NOT_COMPARABLE = {"client", "paging", "ranges", "signed-in"}
 """The groups that measure code of the working tree whichever revision is named."""
-ON_REQUEST = {"audience", "k6", "s3", "signed-in", "small-2048"}
+ON_REQUEST = {"audience", "k6", "s3", "signed-in"}
 """The groups that run only if ``--only`` names them. They measure other programs, or take long."""
 INTRODUCTION = """# Benchmark results
 

@@ -10,7 +10,8 @@ In the rows "with other writes", a back end also writes about 1,000 times a seco
 waits for the rest of the running flush and for its own, which makes 1.5 flushes on average.
 
 A wait also includes the CPU time of the request, and the real flush of an engine. These times are
-negligible only beside the longest flush, so only its rows have targets.
+small only beside the longest flush, so only its rows have targets. On a slow core, they still add
+0.3 to 0.4 of that flush with three nodes or with NATS, and those rows then miss their targets.
 """
 
 import os

@@ -7,6 +7,8 @@ The instances have accounts, and PostgreSQL has a synchronous standby. One visit
 increments a key, and nobody watches. The CPU time that the processes use without any writes has its
 own rows, and is subtracted from the others. The instances are not pinned, and PostgreSQL shares the
 core of the load generator. The group is left out if PostgreSQL is not installed.
+
+The targets are times and not ratios, so a slow core misses them.
 """
 
 import itertools

@@ -20,6 +20,9 @@ During the arrival and the votes, one client repeats a ``get``, and another requ
 new connections. Each phase has a time limit. If the node is overloaded, the results are those
 reached by then, and an unfinished wait counts with its duration so far.
 
+The node refuses a page that has waited for 33 s, and the page then connects again. On a slow core,
+the last pages wait that long, so the arrival misses its target for the number of connections.
+
 With ``--tls``, all pages connect with an ECDSA certificate and without resumption. A handshake
 costs the load generator about 4 ms, so it may be the bottleneck of the arrival. The progress lines
 show the node's process id, so that you can attach a profiler.

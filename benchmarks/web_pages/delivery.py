@@ -10,6 +10,10 @@ three phases:
 2. A further client, the *bystander*, sends a single ``set`` every 10 ms.
 3. A *bulk writer* sends batches of 100 writes as fast as it can. The figure is its rate, as a share
    of the rate that it reaches without deliveries.
+
+With 1,000 watchers, the writer causes 100,000 deliveries a second. On a slow core, neither server
+can send that many singly, as the group ``fanout`` shows. A change then waits for earlier ones,
+which multiplies the node's higher cost of a delivery, so the node misses both targets there.
 """
 
 import random

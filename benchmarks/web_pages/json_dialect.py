@@ -286,7 +286,7 @@ def _return_after_a_kill(bench: Bench, node: Node) -> Iterator[Row]:
     """Measure how clients resume their watches after the node was killed.
 
     Each client has missed up to 20 changes of its 1,000 keys, among 2,000 changes of other keys.
-    Another client writes meanwhile, and records its waits.
+    Another client writes meanwhile, and records its waits. A slow core misses the target time.
     """
     count = bench.settings.hostile
     positions = []

@@ -418,7 +418,6 @@ class TestCommandLine:
             "k6",
             "s3",
             "signed-in",
-            "small-2048",
         }
 
     def test_every_target_belongs_to_a_group(self) -> None:
