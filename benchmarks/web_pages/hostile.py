@@ -9,6 +9,8 @@ There are four kinds of hostile connections, in equal numbers:
 
 Meanwhile the well-behaved client writes and reads a hundred times a second, without waiting for
 earlier responses. Each response time is counted from when the request was due to be sent.
+
+The target for the wait is a time and not a ratio, and a slow core misses it several times over.
 """
 
 import contextlib
