@@ -92,6 +92,7 @@ class MemorySet:
 
     :ivar cut: the (sender, receiver) pairs between which all data is dropped.
     :ivar delay: the latency of every message, in seconds.
+    :ivar pipes: the ends of the newest connection between two nodes, by owner and peer.
     :ivar files: each node's directory for its identity and epoch.
     :ivar disks: each node's directory for its log and snapshots, which its ``threads`` flush.
     :ivar arrived: called with the ids of the sender and the receiver after each delivery.
@@ -139,6 +140,7 @@ class MemorySet:
         self._replicas: dict[int, _ScriptedReplicas] = {}
         self.names: dict[int, str] = {}
         self.pipes: dict[tuple[int, int], Pipe] = {}
+        self._connections: list[tuple[Pipe, Pipe]] = []
         self.dead: set[int] = set()
         for me in self.ids:
             self.start(me)
@@ -211,6 +213,7 @@ class MemorySet:
             return
         pipes = Pipe(self, one), Pipe(self, other)
         pipes[0].other, pipes[1].other = pipes[1], pipes[0]
+        self._connections.append(pipes)
         for pipe, connecting in zip(pipes, (True, False), strict=True):
             pipe.protocol = self._replicas[pipe.place].build_protocol(connecting)
         for pipe in pipes:
@@ -269,6 +272,8 @@ class MemorySet:
         self.members[node].stop()
         # Background work of a killed node must never complete.
         self.threads[node].hold = True
-        for (one, other), pipe in self.pipes.items():
-            if node in (one, other):
-                pipe.end()
+        # After two dials during one handshake, the nodes may have kept the earlier connection.
+        for pipes in self._connections:
+            if any(pipe.place == node for pipe in pipes):
+                for pipe in pipes:
+                    pipe.end()
