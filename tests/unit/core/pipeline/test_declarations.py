@@ -308,7 +308,7 @@ def test_a_node_without_a_primary_refuses_writes_and_linearizable_reads(
         unready = [one for one in local if one.example.operation in ("watch_json", "watch_call")]
         local = [one for one in local if one not in unready]
     reason = NOT_CAUGHT_UP.message.decode()
-    if (state, kind) == ("cut off", "majority"):
+    if state == "cut off" and kind != "engine":
         reason = "a majority of the replica set is missing"
     assert saying(unready, reason) == unready
     assert unlike_alone(local) == []
