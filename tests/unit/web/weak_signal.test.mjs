@@ -350,6 +350,17 @@ test("a page that the node has turned away sends no checks", async (t) => {
   assert.deepEqual([db.problem, browser.counts.check], ["busy", 0]);
 });
 
+test("a page asks again after a proxy has lost its request for a token", async (t) => {
+  const browser = new Browser(t);
+  browser.tokenResponse = () => {
+    browser.tokenResponse = undefined;
+    return new Response("", { status: 502 });
+  };
+  const { db } = browser.open();
+  await browser.wait(2);
+  assert.deepEqual([db.status, browser.counts.token], ["online", 2]);
+});
+
 test("a hidden page sends no checks, and is online soon after it is shown", async (t) => {
   const browser = new Browser(t);
   browser.document.visibilityState = "hidden";
