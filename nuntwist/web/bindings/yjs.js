@@ -108,7 +108,7 @@ export class NuntwistProvider {
   /** The maximum number of operations in a transaction that merges stored updates (a fold). It is
    * halved when the node refuses a fold as too large; 0 disables folding. */
   #foldOperations;
-  /** After a reported loss, new edits wait only in memory. @param {Event} event */
+  /** While the node lacks updates, new edits wait only in memory. @param {Event} event */
   #askBeforeLeaving = (event) => {
     if (this.#batch.length) event.preventDefault();
   };
@@ -279,6 +279,7 @@ export class NuntwistProvider {
     const lost = this.#confirmed.findLost(this.#updates, this.doc);
     if (lost.length) {
       this.#lost = lost;
+      globalThis.addEventListener?.("beforeunload", this.#askBeforeLeaving);
       this.#lossTimer ??= setTimeout(() => this.#reportLoss(), LOSS_DELAY_MS);
     } else {
       this.#endLoss();
@@ -306,7 +307,6 @@ export class NuntwistProvider {
   #reportLoss() {
     if (this.#isLossReported) return;
     this.#isLossReported = true;
-    globalThis.addEventListener?.("beforeunload", this.#askBeforeLeaving);
     const message =
       "the node has lost confirmed updates, so edits are not saved: " +
       "call resend(), or load the node's version into a new Y.Doc";

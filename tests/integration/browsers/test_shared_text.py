@@ -38,7 +38,8 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     addresses = "location.search.slice(1).split(',')"
     example = block(GUIDE, "ts", "Connect a document")
     source = example.replace('"app"', f'"notes", url: {addresses}')
-    (project / "note.ts").write_text(source)
+    handler = block(GUIDE, "ts", "After a restore")
+    (project / "note.ts").write_text(f"{source}\nexport function handleLosses() {{\n{handler}}}")
     (project / "index.html").write_text(PAGE)
     run(project, "node_modules/.bin/vite", "build", "--assetsDir=.")
     return {file.name: file.read_text() for file in (project / "dist").iterdir()}
@@ -114,6 +115,48 @@ def test_updates_lost_in_a_restore_are_reported_and_resent_only_on_request(
         assert not asks_before_leaving(ann)
         for tab in (ann, ben):
             expect_synced(tab, "one two three four")
+
+
+HIDDEN_TAB = """
+window.questions = 0;
+window.confirm = () => !document.hidden && ++questions > 0;
+Object.defineProperty(document, "hidden", { value: true, writable: true });
+"""
+TYPE_BEFORE_THE_REPORT = """
+const timer = setInterval(() => {
+  if (provider.synced) return;
+  text.insert(text.length, " two");
+  window.asked = !dispatchEvent(new Event("beforeunload", { cancelable: true }));
+  if (asked || errors.length) clearInterval(timer);
+  window.reportsWhenAsked = errors.length;
+}, 100);
+"""
+
+
+@in_one_browser
+def test_the_handler_of_the_guide_keeps_the_text_of_a_hidden_tab(
+    any_browser: Browser, files: dict[str, str], tmp_path: Path
+) -> None:
+    archive = str(tmp_path / "backup.nun")
+    with Process(tmp_path) as node:
+        create_with_rules(node, "notes", RULES)
+        tab = any_browser.open(f"{any_browser.serve(files)}/index.html?{url(node)}")
+        expect_synced(tab, "")
+        administer(node, "backup", "-d", "notes", archive)
+        append(tab, "one")
+        tab.run("provider.disconnect(); provider.connect()")
+        expect_synced(tab, "one")
+        tab.run(HIDDEN_TAB + TYPE_BEFORE_THE_REPORT + "handleLosses()")
+
+        administer(node, "restore", "--force", archive)
+        expect_loss(tab)
+        assert tab.evaluate("[asked, reportsWhenAsked, questions]") == [True, 0, 0]
+
+        text = tab.evaluate("text.toString()")
+        tab.run("document.hidden = false; document.dispatchEvent(new Event('visibilitychange'))")
+        expect_synced(tab, text)
+        assert text.startswith("one two")
+        assert tab.evaluate("questions") == 1
 
 
 @in_one_browser
