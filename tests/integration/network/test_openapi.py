@@ -51,6 +51,7 @@ def test_every_route_conforms_to_the_openapi_document(tmp_path: Path) -> None:
             "--exclude-operation-id",
             "events",
         ]
-        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=280)
+        limit = 1800 if CAMPAIGN else 280
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=limit)
         assert done.returncode == 0, done.stdout + done.stderr
         assert "Tested: 18" in done.stdout
