@@ -72,6 +72,28 @@ def test_a_page_that_returns_without_storage_sends_its_writes_later(tmp_path: Pa
     assert not faults, "\n".join(faults)
 
 
+@pytest.mark.campaign
+@pytest.mark.parametrize("ending", ["reload", "restart"])
+def test_a_page_that_returns_to_a_hanging_storage_keeps_its_new_writes(
+    ending: str, tmp_path: Path
+) -> None:
+    with open_tabs(tmp_path) as tabs:
+        tabs.switch("refuses")
+        tabs.wait("a", "db.status === 'offline'")
+        (earlier,) = tabs.write("a", ["increment"])
+        tabs.break_storage("a", "hangs")
+        tabs.leave("a")
+        (later,) = tabs.write("a", ["increment"])
+        tabs.wait("a", f"db.id !== '{earlier.session}'")
+        if ending == "reload":
+            tabs.reload("a")
+        else:
+            tabs.restart()
+        faults = tabs.finish("a")
+    assert not faults, "\n".join(faults)
+    assert (earlier.runs, later.runs) == (1, 1)
+
+
 @pytest.mark.parametrize("fault", [*PLANTED, "none"] if CAMPAIGN else ["repeated"])
 def test_a_planted_fault_is_found(fault: str, tmp_path: Path) -> None:
     name, text, replacement = PLANTED.get(fault, ("outbox.js", "", ""))

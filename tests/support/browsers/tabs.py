@@ -45,6 +45,7 @@ MODULE = {path.name: path.read_text() for path in (ROOT / "nuntwist/web").glob("
 class Write:
     """A write that a tab issued, and its outcome.
 
+    :ivar returns: how often the page had returned from the back/forward cache before the write.
     :ivar is_online: whether the client was online, in which case a rate limit may reject the write.
     :ivar is_safe: whether the write must not be lost. It is false if the tab crashed before the
         write was known to be stored, or if ``db.durable`` reported an injected storage fault.
@@ -59,6 +60,7 @@ class Write:
     id: str
     tab: str
     session: str
+    returns: int
     is_online: bool
     is_safe: bool = True
     is_saved: bool = False
@@ -76,6 +78,16 @@ class Write:
     def has_moved(self) -> bool:
         """Whether another tab has taken this write from the shared outbox to send it itself."""
         return any(event["tab"] != self.tab for event in self.events)
+
+    def shares_session_with(self, later: Write) -> bool:
+        """Whether a later write stayed in the session of this one. A page that returns from the
+        back/forward cache gives up its stored writes if another tab may have adopted them, and
+        submits its newer writes in a new session."""
+        is_given_up = self.has_moved or any(
+            event.get("failed") == "outcome_unknown" and not event.get("isAdopted")
+            for event in self.events
+        )
+        return later.session == self.session and not (is_given_up and later.returns > self.returns)
 
     @property
     def failures(self) -> set[str]:
@@ -132,7 +144,8 @@ class Tabs:
         self.write(tab, [])
         # The empty session id is a placeholder. The tab records the real id when it issues the
         # writes.
-        self._write(tab, kinds, "(ids) => (writeOnLeaving(ids), { session: '', isOnline: false })")
+        placeholder = "{ session: '', returns: 0, isOnline: false }"
+        self._write(tab, kinds, f"(ids) => (writeOnLeaving(ids), {placeholder})")
 
     def break_storage(self, tab: str, fault: str, *, after: int = 0) -> None:
         """Make IndexedDB fail in a tab, whose client need not be connected yet.
@@ -262,6 +275,7 @@ class Tabs:
                 id=name,
                 tab=tab,
                 session=created["session"],
+                returns=created["returns"],
                 is_online=created["isOnline"],
                 has_storage=tab not in self._broken,
             )
@@ -278,8 +292,8 @@ class Tabs:
         """
         self.write(tab, [])
         page = self._pages[tab]
-        session = page.evaluate("db.id")
-        writes = [write for write in self.writes if write.session == session and write.is_safe]
+        sessions = page.evaluate("[...sessions]")
+        writes = [write for write in self.writes if write.session in sessions and write.is_safe]
 
         def are_settled() -> bool:
             is_excused = tab in self._broken and not page.evaluate("db.durable")
@@ -343,6 +357,7 @@ class Tabs:
             if "made" in event:
                 write = writes[event["id"]]
                 write.session = event["made"]["session"]
+                write.returns = event["made"]["returns"]
                 write.is_online = event["made"]["isOnline"]
                 write.is_safe = write.has_storage or event["isDurable"]
 
@@ -363,14 +378,14 @@ class Tabs:
     def _overtaken(self) -> Iterator[str]:
         """Check that writes were applied in order within a session, and across reloads of a tab.
 
-        There are two exceptions. A write that another tab adopted may be overtaken by writes made
-        after a reload, and a client that cannot read its storage does not wait for earlier writes.
+        There are two exceptions. A write that another tab adopted may be overtaken by writes of
+        a later session, and a client that cannot read its storage does not wait for earlier writes.
         """
         done = [write for write in self.writes if write.runs]
         for place, write in enumerate(done):
             for later in done[place + 1 :]:
                 is_inherited = later.has_storage and not write.has_moved
-                is_ordered = later.session == write.session or is_inherited
+                is_ordered = write.shares_session_with(later) or is_inherited
                 if later.tab == write.tab and is_ordered and later.place < write.place:
                     yield f"overtaken: {write} by {later}"
                     break
