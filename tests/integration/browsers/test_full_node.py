@@ -5,6 +5,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from selenium.webdriver.common.keys import Keys
 
 from tests.support.browsers.webdriver import Browser, in_one_browser
 from tests.support.inputs.attacks import Caller
@@ -56,5 +57,5 @@ def test_the_console_works_on_a_full_node(any_browser: Browser, tmp_path: Path) 
         tab = any_browser.open(f"http://{host}:{port}/console")
         tab.expect_text("Admin name")
         tab.find("[autocomplete=username]").send_keys(USER)
-        tab.find("[type=password]").send_keys(PASSWORD + "\n")
+        tab.find("[type=password]").send_keys(PASSWORD, Keys.ENTER)
         tab.expect_text("inventory")
